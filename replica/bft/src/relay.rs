@@ -4,7 +4,7 @@
 //! a retransmission. Ballots are signed, so any voter can deliver them.
 //!
 //! A replica passes on only what it has checked and counted, because the recipient blames it for anything else. A
-//! faulty voter that claims to hear nobody gets one copy of each ballot and proposal from each peer.
+//! faulty voter that claims to hear no voter gets one copy of each ballot and proposal from each peer.
 
 use std::collections::BTreeMap;
 

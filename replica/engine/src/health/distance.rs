@@ -1,7 +1,7 @@
 //! Judges a replica's round trip to a quorum. All durations are in microseconds.
 //!
-//! A long round trip alone is no fault, because an admin may want the leader in a distant site. It counts only if it is
-//! much longer than it used to be, or longer than any distance on earth explains.
+//! A long round trip is not always a fault, because an admin may want the leader in a distant site. It counts only if
+//! it is much longer than it used to be, or longer than any distance on earth explains.
 
 use std::collections::VecDeque;
 

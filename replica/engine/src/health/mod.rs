@@ -5,7 +5,7 @@
 //! lasts and is several times that of other voters. A service that is slow everywhere has no degraded replica.
 //!
 //! A replica judges only itself. In the Byzantine model, f+1 voters must report that they are quicker, so false reports
-//! alone depose nobody. No measurement affects safety.
+//! cannot replace a leader. No measurement affects safety.
 //!
 //! | Module | Contents |
 //! |---|---|

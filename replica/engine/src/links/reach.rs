@@ -33,12 +33,12 @@ impl Links {
         } else {
             link.meter.is_live(now)
         };
-        let patience = UNANSWERED_TIMEOUTS * self.options.election + exchange_time(&link.meter);
+        let timeout = UNANSWERED_TIMEOUTS * self.options.election + exchange_time(&link.meter);
         self.unanswered.take_if(|unanswered| is_answered || unanswered.leader != leader);
         if is_answered || planted!("one-way-link-ready") {
             return false;
         }
         let unanswered = self.unanswered.get_or_insert(Unanswered { leader, since: now });
-        now.since(unanswered.since) >= patience
+        now.since(unanswered.since) >= timeout
     }
 }
