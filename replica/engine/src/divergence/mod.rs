@@ -29,6 +29,7 @@
 //! | `digests`, `exchange` | Sequences of digests, and their exchange with the peers |
 //! | `verdict` | The conclusion that a set of digests allows, as a pure function |
 //! | `halt` | The reasons for a halt and its stages |
+//! | `note` | The file that carries a dispute about a snapshot across a restart |
 //! | `rebuild` | The transitions that rebuild or replace the state |
 //! | `writes` | The writes of recent blocks, to name the key that differs |
 //! | `status` | The status for operators |
@@ -36,6 +37,7 @@
 mod digests;
 mod exchange;
 mod halt;
+mod note;
 mod rebuild;
 mod status;
 mod verdict;
@@ -57,6 +59,7 @@ use crate::snapshots::{Snapshots, StateHealth, SuspectRange};
 
 use exchange::Exchange;
 use halt::{Dispute, Halt, Stage, Subject};
+pub use note::DisputeNote;
 pub(crate) use rebuild::LoadPurpose;
 pub use status::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
 use verdict::{Mismatch, Verdict};
@@ -96,6 +99,8 @@ pub(crate) struct Divergence {
     grace_period: u64,
     /// The time at which a failed update of the fence file is retried.
     fence_retry_at: Option<Moment>,
+    /// Whether the disk has a [`DisputeNote`], which the end of the halt must remove.
+    has_note: bool,
     counters: DivergenceCounters,
 }
 
@@ -110,6 +115,7 @@ impl Divergence {
             needs_verdict: false,
             grace_period: 2 * election_timeout,
             fence_retry_at: None,
+            has_note: false,
             counters: DivergenceCounters::default(),
         }
     }
@@ -295,12 +301,27 @@ impl Divergence {
         let mismatch = snapshots.contested(&self.exchange.differing(), consensus).map(mismatch_of)?;
         match self.dispute() {
             None if planted!("snapshot-conflict-ignored") => {}
-            None => self.suspect(now, mismatch, Subject::Snapshot { differs_again: false }),
+            None => {
+                self.suspect(now, mismatch, Subject::Snapshot { differs_again: false });
+                let Mismatch { block, digest, peer, .. } = mismatch;
+                self.has_note = true;
+                out.start_job(Job::UpdateDisputeNote(Some(DisputeNote { block, digest, peer })));
+            }
             Some(dispute) => {
                 dispute.subject = Subject::Snapshot { differs_again: dispute.stage == Stage::Replayed };
             }
         }
         None
+    }
+
+    /// Continues the dispute of an earlier process, unless this one has started fenced.
+    pub fn continue_dispute(&mut self, now: Moment, DisputeNote { block, digest, peer }: DisputeNote) {
+        self.has_note = true;
+        if self.halt.is_none() {
+            let mismatch = Mismatch { block, exact: false, peer, digest };
+            self.suspect(now, mismatch, Subject::Snapshot { differs_again: false });
+            self.needs_verdict = true;
+        }
     }
 
     /// Computes the verdict and halts, fences or resumes accordingly.
@@ -398,6 +419,9 @@ impl Divergence {
         self.exchange.send_soon(now);
         if halt.fence().is_some() {
             out.start_job(Job::UpdateFence(None));
+        }
+        if std::mem::take(&mut self.has_note) {
+            out.start_job(Job::UpdateDisputeNote(None));
         }
         halt.health().fenced.then_some(Action::Unfence)
     }

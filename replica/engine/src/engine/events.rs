@@ -302,7 +302,7 @@ impl<D: Disk> Engine<D> {
                     self.recovery.on_cleanup_failed(now, &self.log);
                 }
             }
-            JobDone::OriginRecorded => {}
+            JobDone::OptionalFileUpdated => {}
             JobDone::LostBlocksUpdated(result) => {
                 let files = result.inspect_err(|error| self.snapshots.record_error(error)).ok();
                 if let Model::Crash(crash) = &mut self.model {

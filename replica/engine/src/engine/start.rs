@@ -25,7 +25,7 @@ use super::{Engine, EngineOptions};
 use crate::clock::Clock;
 use crate::consensus::{ByzantineConsensus, ConsensusView, CrashConsensus};
 use crate::damage::Damage;
-use crate::divergence::Divergence;
+use crate::divergence::{DisputeNote, Divergence};
 use crate::execution::Execution;
 use crate::features::Features;
 use crate::fence::{self, Fence, FenceError};
@@ -243,6 +243,9 @@ impl<D: Disk> Engine<D> {
             None => Some(engine.divergence.start_without_state(now, base.height, engine.snapshots.why_no_state())),
         };
         engine.perform(now, action);
+        if let Some(note) = DisputeNote::load(&*disk) {
+            engine.divergence.continue_dispute(now, note);
+        }
         Ok(engine)
     }
 }

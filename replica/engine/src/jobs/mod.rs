@@ -23,6 +23,7 @@ use lockstep_types::{Digest, Slot};
 use lockstep_wal::{Disk, WalId};
 use thiserror::Error;
 
+use crate::divergence::DisputeNote;
 use crate::fence::{self, Fence};
 use crate::log::index::{self, Indexing};
 use crate::log::recovery::RecoveryTarget;
@@ -104,6 +105,8 @@ pub enum Job {
     FinishRecovery,
     /// Writes the round reservation.
     ReserveRounds(Rounds),
+    /// Writes the note of a dispute about a snapshot, or removes it if `None`.
+    UpdateDisputeNote(Option<DisputeNote>),
     /// Records that the data directory no longer counts as a copy.
     RecordOrigin,
     /// Writes a file with lost blocks, if there is one, and lists all such files.
@@ -174,8 +177,8 @@ pub enum JobDone {
     RecoveryFinished(Result<(), FileError>),
     /// The result of writing the round reservation.
     RoundsReserved(Result<(), FileError>),
-    /// The origin is recorded. If that has failed, the next start only repeats the check of the copy.
-    OriginRecorded,
+    /// The origin or the note of a dispute is updated. A replica can do without either, so a failure is ignored.
+    OptionalFileUpdated,
     /// The names of the files with lost blocks.
     LostBlocksUpdated(Result<Vec<String>, FileError>),
 }
@@ -242,9 +245,13 @@ impl Job {
             Job::FinishRecovery => JobDone::RecoveryFinished(
                 RecoveryTarget::finish(disk).map_err(failed_to("remove", "the files of log recovery")),
             ),
+            Job::UpdateDisputeNote(note) => {
+                let _ = DisputeNote::update(disk, note);
+                JobDone::OptionalFileUpdated
+            }
             Job::RecordOrigin => {
                 let _ = origin::record(disk);
-                JobDone::OriginRecorded
+                JobDone::OptionalFileUpdated
             }
             Job::UpdateLostBlocks(file) => {
                 let files = lost_blocks::file::update(disk, file.as_deref());

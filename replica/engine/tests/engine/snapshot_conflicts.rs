@@ -94,17 +94,23 @@ fn replicas_with_different_snapshots_stop_and_the_correct_value_wins() {
 
 #[test]
 fn replica_that_restarts_from_its_wrong_snapshot_is_repaired() {
-    for restart_after_ms in [0, 900, 1_100] {
-        let (mut group, running, _) = bare_quorum(3, EngineOptions::default());
-        let correct = flip_bit(&mut group, running[1], KEY);
-        ask_for_snapshot(&mut group, running[0]);
-        until_halted(&mut group, &running);
-        group.run_for_ms(restart_after_ms);
-        group.down(running[1]);
-        group.up(running[1]);
-        group.announce_latest_level(running.clone());
-        group.until("the leader is confirmed", |group| has_state(group, running[0], StateDoubt::Over));
-        until_repaired(&mut group, &running, &correct);
+    for (restart_after_ms, restarts) in [(10, 1), (900, 1), (1_010, 1), (1_100, 1), (10, 2), (1_010, 2)] {
+        for wrong in [0, 1] {
+            let (mut group, mut running, _) = bare_quorum(3, EngineOptions::default());
+            let correct = flip_bit(&mut group, running[wrong], KEY);
+            ask_for_snapshot(&mut group, running[0]);
+            until_halted(&mut group, &running);
+            group.run_for_ms(restart_after_ms);
+            running.swap(0, wrong);
+            running[..restarts].iter().for_each(|replica| group.down(*replica));
+            // The other replica discards its snapshot meanwhile, unless it is down too.
+            group.run_for_ms(2_000);
+            running[..restarts].iter().for_each(|replica| group.up(*replica));
+            until_repaired(&mut group, &running, &correct);
+            group.until("the notes are removed", |group| {
+                running.iter().all(|replica| group.files(*replica, |file| file == "disputed").is_empty())
+            });
+        }
     }
 }
 
