@@ -313,7 +313,7 @@ groups:
         annotations:
           summary: "Service {{ $labels.namespace }}/{{ $labels.service }} may have lost acknowledged writes"
           description: >-
-            Pod {{ $labels.pod }} had blocks that the other replicas have continued without. It keeps them on its volume.
+            Pod {{ $labels.pod }} keeps blocks on its volume that the other replicas have continued without.
           runbook_url: docs/reference/runbooks.md#lockstepblockslost
       - alert: LockstepVolumeCopied
         expr: lockstep_warning{namespace=~".*",kind="copied_volume"} > 0

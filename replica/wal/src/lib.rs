@@ -36,8 +36,8 @@
 //! A checksum cannot distinguish the two. The log therefore writes a *sync marker* for each batch, in a different part
 //! of the file, after the sync of that batch has returned. The marker holds the sequence number, the digest and a
 //! second copy of the metadata. It is written before [`Writer::commit`] returns, and shares the sync of the next batch.
-//! If the log is idle, the host syncs it with [`Writer::flush_marker`]. An invalid batch is corrupt if there is a marker
-//! for it or for a later batch. Otherwise it is torn.
+//! If the log is idle, the host syncs it with [`Writer::flush_marker`]. An invalid batch is corrupt if there is a
+//! marker for it or for a later batch. Otherwise it is torn.
 //!
 //! A valid batch does not need its marker, and recovery rewrites a missing one. Damage to a single place therefore
 //! never destroys the latest metadata: either the last batch is intact or its marker is (see [`last_metadata`]).

@@ -152,7 +152,7 @@ fn write_marker<D: Disk>(disk: &D, id: &WalId, name: &str, end: u64, marker: &Sy
 }
 
 /// Returns true if the log ends with a batch header that was written for this position, even a damaged one. Without
-/// that header, a torn batch cannot be told from the old contents of a recycled segment.
+/// that header, a torn batch looks like the old contents of a recycled segment.
 pub(crate) fn has_trace_of_next_batch<D: Disk>(disk: &D, cursor: &Cursor) -> Result<bool, IoFailure> {
     if cursor.offset == cursor.end {
         return Ok(false);

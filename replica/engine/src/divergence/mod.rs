@@ -18,8 +18,8 @@
 //! from its peers.
 //!
 //! Corruption of a value that no block touches shows only in the snapshots. A snapshot that differs has the same three
-//! outcomes. But matching execution digests cannot end such a halt. After their rebuilds, the replicas therefore ask for
-//! a new snapshot, and each resumes once a quorum agrees with its own.
+//! outcomes. But matching execution digests cannot end such a halt. After their rebuilds, the replicas therefore ask
+//! for a new snapshot, and each resumes once a quorum agrees with its own.
 //!
 //! A replica that starts without any readable snapshot for its log has no state at all. It is fenced in the same way
 //! and fetches the state. See `docs/internals/protocol.md#divergence` and counterexample "wiped-replica".

@@ -1,4 +1,4 @@
-//! Finds the snapshots that differ between replicas. Equal states have equal snapshots, so one of those states is wrong.
+//! Finds the snapshots that differ between replicas. Equal states have equal snapshots, so one state is wrong.
 
 use std::collections::BTreeSet;
 

@@ -61,8 +61,8 @@ fn lost_files(group: &Group, replica: u32) -> Vec<String> {
     group.status(replica).rollback.lost_block_files
 }
 
-/// A stopped service in which only `leader` and `helpers` have acknowledged the keys `late 0` and so on. The first of the
-/// helpers, `restored`, has then been restored from an earlier copy.
+/// A stopped service in which only a bare quorum has acknowledged the keys `late 0` and so on. One of its followers,
+/// `restored`, has then been restored from an earlier copy.
 struct AfterRestore {
     group: Group,
     leader: u32,

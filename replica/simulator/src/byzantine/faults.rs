@@ -208,8 +208,8 @@ impl World {
         }
         let power = self.random.percent(50);
         let this = &mut self.hosts[host];
-        // If a power cut loses the sync marker of a batch, damage to the batch looks like a torn write, which is outside
-        // the fault model.
+        // If a power cut loses the sync marker of a batch, damage to the batch looks like a torn write, which is
+        // outside the fault model.
         if power && this.running.as_mut().is_none_or(|process| process.writer.flush_marker().is_err()) {
             return;
         }

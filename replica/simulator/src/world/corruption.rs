@@ -116,9 +116,9 @@ impl World {
         Ok(true)
     }
 
-    /// Makes the sync marker of the last batch durable. If a power cut loses that marker, damage to the batch looks like
-    /// a torn write, which is outside the fault model (see `lockstep_wal`). Returns false if a disk error stopped the
-    /// process.
+    /// Makes the sync marker of the last batch durable. If a power cut loses that marker, damage to the batch looks
+    /// like a torn write, which is outside the fault model (see `lockstep_wal`). Returns false if a disk error stopped
+    /// the process.
     pub(super) fn sync_marker(&mut self, replica: usize) -> Result<bool, Violation> {
         if let State::Up { writer, .. } = &mut self.hosts[replica].state
             && let Err(error) = writer.flush_marker()

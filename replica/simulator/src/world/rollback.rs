@@ -3,8 +3,8 @@
 //! A restored replica has lost the votes and acknowledgements that it sent after the copy was taken
 //! (counterexample "restored-volume").
 //!
-//! - The restore of a *device* keeps the ids of the files. It is within the fault model only if all peers can detect it.
-//!   They must then refuse the replica, which retires and is replaced like one whose disk was lost.
+//! - The restore of a *device* keeps the ids of the files. It is within the fault model only if all peers can detect
+//!   it. They must then refuse the replica, which retires and is replaced like one whose disk was lost.
 //! - The restore of the *files* may happen whatever the peers remember. The replica must retire, or stay out of all
 //!   quorums until it has the committed blocks again.
 //! - A *move* copies the current files of some or all replicas. None may retire.

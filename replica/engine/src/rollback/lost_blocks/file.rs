@@ -74,7 +74,7 @@ impl Display for Contents {
             Contents::Blocks { blocks, is_key_value } => {
                 writeln!(
                     f,
-                    "The service has continued without these blocks, although clients may have seen them acknowledged.\n\
+                    "The service has continued without these blocks, although they may have been acknowledged.\n\
                      Delete this file to end the alert. See LockstepBlocksLost in docs/reference/runbooks.md."
                 )?;
                 blocks.iter().try_for_each(|block| write_block(f, block, *is_key_value))

@@ -147,12 +147,12 @@ impl LostBlocks {
         let loses_quorum_block = self.on_quorum.is_some_and(|(view, height)| {
             snapshot.height <= height && chain.at(height).is_some_and(|block| block.view == view)
         });
-        let heights = (chain.base().height.next().get()..=head.height.get()).map(Height::new);
+        let mut heights = (chain.base().height.next().get()..=head.height.get()).map(Height::new);
         let is_in_doubt = |height: &Height| {
             let is_covered = doubt.zip(chain.at(*height)).is_some_and(|(doubt, block)| doubt.covers(block.rank()));
             is_covered || (loses_quorum_block && *height > consensus.committed().height)
         };
-        if let Some(first) = heights.into_iter().find(is_in_doubt) {
+        if let Some(first) = heights.find(is_in_doubt) {
             self.keep(read_blocks(first..=head.height, log));
         }
     }
