@@ -103,5 +103,5 @@ pub use membership::{Membership, Standing};
 pub use message::{Envelope, FetchRefusal, Message};
 pub use recovered::Recovered;
 pub use reject::{ChangeRefusal, Reject};
-pub use replica::{Options, Replica, RoleName, SEVERE_HANDICAP, Timing};
+pub use replica::{Options, ROUNDS_AHEAD, Replica, RoleName, SEVERE_HANDICAP, Timing};
 pub use restore::RestoredBlocks;

@@ -28,7 +28,7 @@ use crate::view_change::CandidateState;
 
 /// The maximum number of rounds by which a message may be ahead of the current view. No correct peer gets that far
 /// ahead, and a vote for such a view could never be undone.
-const ROUNDS_AHEAD: u64 = 1 << 32;
+pub const ROUNDS_AHEAD: u64 = 1 << 32;
 
 /// The [handicap](Timing::handicaps) from which a voter cannot serve, and leads only if no other can.
 pub const SEVERE_HANDICAP: u64 = 1_000_000;

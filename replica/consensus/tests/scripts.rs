@@ -38,6 +38,8 @@ struct Host {
     requested_snapshot: Option<SnapshotRef>,
     /// The rank of the highest block written before the disk was damaged.
     recovery_target: Option<(View, Height)>,
+    /// The blocks that this damage has cut off from the chain.
+    detached: Vec<Block>,
 }
 
 #[derive(Default)]

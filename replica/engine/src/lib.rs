@@ -38,6 +38,7 @@
 //! | [`divergence`] | Compares execution digests, then fences and rebuilds a state that differs from a quorum's |
 //! | [`scrubbing`] | Rereads idle files to find latent corruption |
 //! | [`rollback`] | In the crash model: detects replicas whose disks lost data that was reported as durable |
+//! | `block_repair` | Fetches lost blocks by their hashes, with the `search` that also fetches damaged chunks |
 //! | `recovery` | Completes log recovery once the lost blocks have been fetched again |
 //! | `health` | Notices that this replica is much slower than other voters, so that it does not lead |
 //! | `symptoms` | Notices for diagnosis that nothing commits, or that clients lose their sessions |
@@ -47,6 +48,7 @@
 //! [`status`], [`damage`]) and the files in the data directory ([`identity`], [`key`], [`log`], [`snapshot_files`],
 //! [`fence`], [`sealed`]). [`salvage`] reads such a directory without an engine.
 
+mod block_repair;
 pub mod client;
 mod clock;
 mod consensus;
@@ -75,6 +77,7 @@ pub mod rollback;
 pub mod salvage;
 pub mod scrubbing;
 pub mod sealed;
+mod search;
 pub mod snapshot_files;
 pub mod snapshots;
 pub mod space;

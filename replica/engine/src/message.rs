@@ -57,6 +57,14 @@ pub enum PeerMessage {
         /// has damaged files to replace.
         wants_snapshot: bool,
     },
+    /// Answers a [`PeerMessage::Snapshots`] that wants a snapshot, in the crash model. The receiver may hear too few
+    /// peers to learn of an agreement from their announcements. An older release takes this for an announcement.
+    Offer {
+        /// The intact snapshots on the sender's disk, oldest first.
+        kept: Vec<SnapshotRef>,
+        /// The newest snapshots that a quorum has agreed on, whether or not the sender has them. There is at least one.
+        agreed: Vec<SnapshotRef>,
+    },
     /// Requests a manifest or a chunk.
     FetchChunk {
         /// The digest of the manifest or the chunk.
@@ -151,6 +159,7 @@ impl PeerMessage {
                     bytes.as_ref().map_or(0, Bytes::len)
                 }
                 PeerMessage::Snapshots { kept, .. } => 128 * kept.len(),
+                PeerMessage::Offer { kept, agreed } => 128 * (kept.len() + agreed.len()),
                 PeerMessage::PeerRecords(all) => 160 * all.len(),
                 PeerMessage::Digests { digests, .. } => 32 * digests.len(),
                 PeerMessage::Writes { writes, .. } => writes.as_ref().map_or(0, Bytes::len),
@@ -213,6 +222,10 @@ impl fmt::Display for PeerMessage {
                 kept.iter().try_for_each(|snapshot| write!(f, " {}", snapshot.block))?;
                 f.write_str(if *wants_reply { " wants-reply" } else { "" })?;
                 f.write_str(if *wants_snapshot { " wants-snapshot" } else { "" })
+            }
+            PeerMessage::Offer { agreed, .. } => {
+                write!(f, "Offer")?;
+                agreed.iter().try_for_each(|snapshot| write!(f, " {}", snapshot.block))
             }
             PeerMessage::FetchChunk { digest } => write!(f, "FetchChunk {digest}"),
             PeerMessage::Chunk { digest, bytes: Some(bytes) } => write!(f, "Chunk {digest} {}B", bytes.len()),

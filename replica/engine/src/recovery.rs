@@ -1,10 +1,9 @@
 //! The last step of log recovery, which [`crate::log::recovery`] describes.
 //!
-//! If startup finds the log damaged, it stores a recovery target in a file and quarantines the damaged segments. The
-//! replica then fetches the missing blocks like any follower that lags.
+//! If startup finds that the log has lost blocks, it stores a recovery target in a file. The replica then fetches them.
 //!
-//! This component removes the file and the quarantined segments afterwards. It waits until the fetched blocks and the
-//! hard state are durable in the log, because until then a restart still needs the file.
+//! This component removes the file afterwards, with any quarantined segments. It waits until the log's head and the
+//! hard state are durable again, because until then a restart still needs the file.
 
 use lockstep_consensus::{Moment, RecordSeq};
 use lockstep_wal::Disk;

@@ -1,16 +1,16 @@
 //! Finds latent corruption by slowly rereading files that are otherwise idle.
 //!
 //! Disk sectors can fail silently (Bairavasundaram et al., "An Analysis of Latent Sector Errors in Disk Drives", 2007).
-//! It is best to find out while other replicas still have the data. Each pass reads the full log segments, then the
-//! manifests, then the chunks. It does not cover the active segment, the log's metadata or the small files, which every
-//! startup checks.
+//! It is best to find out while other replicas still have the data. Each pass reads the log's segments, up to the last
+//! durable batch, then the manifests, then the chunks. It does not cover the log's sync markers or the small files,
+//! which every startup checks.
 //!
-//! A damaged manifest is rewritten at once from memory. Any other damage is repaired by new snapshots: they rewrite the
-//! damaged chunks and allow the damaged segments to be compacted. The replica asks the leader for those snapshots,
-//! because an idle service takes none. A restart would also repair the log, but a recovering replica does not vote, so
-//! two simultaneous restarts could cost the quorum.
+//! A damaged manifest is rewritten at once from memory. A damaged chunk, and each block that a damaged segment has
+//! lost, is fetched from a peer. The segment itself stays damaged until it is compacted. The replica asks the leader
+//! for the snapshots that allow that, because an idle service takes none. New snapshots also replace a chunk that no
+//! peer has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_consensus::Moment;
 use lockstep_types::Height;
@@ -60,13 +60,16 @@ pub(crate) struct Scrubber {
     unreadable_blocks: BTreeMap<Height, Moment>,
     /// Damaged segments, with a description of the damage.
     damaged_segments: BTreeMap<u64, String>,
+    /// The damaged segments that may have lost more blocks than are known.
+    to_examine: BTreeSet<u64>,
     request_until: Moment,
     counters: ScrubbingCounters,
 }
 
 impl Scrubber {
     /// The first pass starts at once if the start has not verified the whole log.
-    pub fn new(now: Moment, pause: u64, log: &Log<impl Disk>) -> Self {
+    pub fn new(now: Moment, pause: u64, log: &mut Log<impl Disk>) -> Self {
+        let damaged_segments = log.take_damaged_segments();
         Scrubber {
             pause,
             next_at: Some(if log.unread_segments().is_empty() { now.plus(pause) } else { now }),
@@ -75,7 +78,8 @@ impl Scrubber {
             progress: None,
             suspect: None,
             unreadable_blocks: BTreeMap::new(),
-            damaged_segments: BTreeMap::new(),
+            to_examine: damaged_segments.keys().copied().collect(),
+            damaged_segments,
             // Startup may have found damage.
             request_until: now.plus(REQUEST_PERIOD),
             counters: ScrubbingCounters::default(),
@@ -108,9 +112,10 @@ impl Scrubber {
 
     /// Returns the next check of this pass, or `None` if the pass is complete.
     fn next_check(&mut self, log: &Log<impl Disk>, snapshots: &Snapshots) -> Option<Check> {
-        let (progress, full) = (self.progress.take(), log.full_segments());
+        let progress = self.progress.take();
+        let (active, durable_end) = log.durable_end();
         if self.last.is_none() && progress.is_none() {
-            self.segments_end = full.end;
+            self.segments_end = active + 1;
         }
         let (next_segment, manifests_above, chunks_above) = match self.last {
             None => (0, Some(Height::ZERO), None),
@@ -118,10 +123,11 @@ impl Scrubber {
             Some(CheckTarget::Manifest(height)) => (u64::MAX, Some(height), None),
             Some(CheckTarget::Chunk(chunk)) => (u64::MAX, None, Some(chunk)),
         };
-        let segment = next_segment.max(full.start);
+        let segment = next_segment.max(log.full_segments().start);
         if segment < self.segments_end {
             // The partly read segment may have been compacted in the meantime.
-            return Some(Check::Segment { segment, progress: progress.filter(|check| check.segment() == segment) });
+            let progress = progress.filter(|check| check.segment() == segment);
+            return Some(Check::Segment { segment, durable_end: (segment == active).then_some(durable_end), progress });
         }
         // Checking a manifest can rewrite it, which must not undo its removal by a sweep.
         let manifests_above = manifests_above.filter(|_| snapshots.is_clean());
@@ -165,15 +171,25 @@ impl Scrubber {
         if !is_needed {
             return None;
         }
-        self.counters.damaged += 1;
         self.request_snapshots(now);
         match failure {
             CheckFailure::Segment(segment, why) => {
                 self.record_damaged_segment(segment, why, out);
+                // Each pass does this, because known damage hides any that has followed it.
+                self.to_examine.insert(segment);
                 None
             }
-            CheckFailure::Snapshot(error) => Some(error),
+            CheckFailure::Snapshot(error) => {
+                self.counters.damaged += 1;
+                Some(error)
+            }
         }
+    }
+
+    /// Takes a damaged segment whose blocks must each be read, to find the lost ones.
+    #[inline]
+    pub fn take_segment_to_examine(&mut self) -> Option<u64> {
+        self.to_examine.pop_first()
     }
 
     fn on_check_passed(&mut self, now: Moment, target: CheckTarget, checked: Checked, out: &mut Outbox) {
@@ -204,15 +220,15 @@ impl Scrubber {
             ReadError::Wal(lockstep_wal::ReadError::Io(failure)) if failure.is_unreadable() => OUTAGE_TIMEOUT,
             // Other I/O errors say nothing about the stored data.
             ReadError::Wal(lockstep_wal::ReadError::Io(_)) => return false,
-            ReadError::Wal(lockstep_wal::ReadError::Damaged { .. }) | ReadError::Block { .. } => RECHECK_DELAY,
+            ReadError::Wal(lockstep_wal::ReadError::Damaged { .. }) | ReadError::Block { .. } | ReadError::Copy(_) => {
+                RECHECK_DELAY
+            }
         };
         if now.since(since) < timeout {
             return false;
         }
         let segment = log.segment_of(height).expect("a block that was read from the disk has a segment");
-        if self.record_damaged_segment(segment, error.to_string(), out) {
-            self.counters.damaged += 1;
-        }
+        self.record_damaged_segment(segment, error.to_string(), out);
         self.request_snapshots(now);
         true
     }
@@ -227,12 +243,14 @@ impl Scrubber {
         self.unreadable_blocks = self.unreadable_blocks.split_off(&base.next());
     }
 
-    /// Records a damaged segment and reports it once. Returns whether it is new.
-    fn record_damaged_segment(&mut self, segment: u64, why: String, out: &mut Outbox) -> bool {
+    /// Records a damaged segment, and reports it if it is new.
+    fn record_damaged_segment(&mut self, segment: u64, why: String, out: &mut Outbox) {
         let damage = Damage::new(segment_file(segment), &why);
-        let is_new = self.damaged_segments.insert(segment, why).is_none();
-        out.report_damage(is_new.then_some(damage));
-        is_new
+        if self.damaged_segments.insert(segment, why).is_none() {
+            self.counters.damaged += 1;
+            self.to_examine.insert(segment);
+            out.report_damage([damage]);
+        }
     }
 
     /// Starts a period in which known damage causes requests for new snapshots.
@@ -242,14 +260,15 @@ impl Scrubber {
 
     /// Returns whether to request snapshots to replace damaged files.
     pub fn wants_snapshots(&self, now: Moment, log: &Log<impl Disk>, snapshots: &Snapshots) -> bool {
-        now < self.request_until && (self.first_damaged_segment(log).is_some() || snapshots.catalog().has_damage())
+        now < self.request_until && (self.first_damaged_segment(log).is_some() || snapshots.has_lasting_damage())
     }
 
     /// Describes the first damaged segment that is still part of the log.
     pub fn describe_log_damage(&self, log: &Log<impl Disk>) -> Option<String> {
         let (segment, why) = self.first_damaged_segment(log)?;
         Some(format!(
-            "{} is corrupt on the disk, {why}; new snapshots are requested to replace it",
+            "{} is corrupt on the disk, {why}; the peers' copies of its lost blocks stand in until a snapshot \
+             replaces it",
             segment_file(*segment)
         ))
     }

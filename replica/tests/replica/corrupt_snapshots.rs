@@ -73,10 +73,7 @@ async fn corrupt_shared_chunk_is_repaired_from_peers() {
     fs::write(&file, bytes).expect("modify the file");
 
     service.replicas[faulty].start();
-    // An idle service may have no snapshot that a quorum agrees on, so keep writing to produce new ones.
-    let value = "v".repeat(400_000);
     let after = eventually("the replica has recovered", || async {
-        service.replicas[leader].put("key-0", &value).await.expect("a quorum is up");
         let status = service.replicas[faulty].status().await?;
         let over = status.divergence.as_ref().is_some_and(|divergence| divergence.doubt == StateDoubt::Over);
         (over && status.is_ready()).then_some(status)
@@ -87,7 +84,8 @@ async fn corrupt_shared_chunk_is_repaired_from_peers() {
     assert_eq!((divergence.witness, divergence.key), (None, None), "no peer's state differed: {}", divergence.text);
     assert!(divergence.text.contains(name), "{}", divergence.text);
     assert_eq!((after.replica, after.boot), (before.replica, before.boot + 1), "the identity is the same");
-    assert!(after.head >= before.head && after.snapshots.installed == 1, "{after:?}");
+    assert!(after.head >= before.head, "{after:?}");
+    assert_eq!(after.snapshots.installed, 0, "only the chunk was fetched");
     let log = service.replicas[faulty].log();
     assert!(log.contains("is fenced: its state cannot be read") && log.contains(name), "{log}");
     let page = metrics(&service.replicas[faulty]).await;
@@ -101,7 +99,7 @@ async fn corrupt_shared_chunk_is_repaired_from_peers() {
         ((ours.applied, ours.digest) == (theirs.applied, theirs.digest)).then_some(())
     })
     .await;
-    // The replica can restart from the fetched snapshot.
+    // The replica can restart from the repaired snapshot.
     service.replicas[faulty].kill();
     service.replicas[faulty].start();
     let again = eventually("the replica is ready again", || async {

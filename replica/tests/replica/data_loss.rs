@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::time::{Duration, Instant};
 
-use lockstep_wire::WarningKind;
+use lockstep_wire::{Warning, WarningKind};
 
 use crate::admin::metrics;
-use crate::service::{Service, eventually};
+use crate::service::{Replica, Service, eventually};
 
 #[tokio::test]
 async fn damaged_log_is_reported_and_recovered_from_peers() {
@@ -17,11 +18,7 @@ async fn damaged_log_is_reported_and_recovered_from_peers() {
         service.replicas[faulty].put(&format!("key-{index}"), "value").await.expect("a quorum is up");
     }
     service.replicas[faulty].kill();
-    let file = service.replicas[faulty].data.join("wal-000000000001.log");
-    let mut bytes = fs::read(&file).expect("the file exists");
-    // Flip a bit in one of the first batches, far from the end of the log.
-    bytes[4096 + 4096 + 300] ^= 1;
-    fs::write(&file, &bytes).expect("modify the file");
+    service.replicas[faulty].damage_log("key-3");
 
     service.replicas[faulty].start();
     let replica = &service.replicas[faulty];
@@ -33,7 +30,7 @@ async fn damaged_log_is_reported_and_recovered_from_peers() {
     let page = metrics(replica).await;
     assert!(page.contains("\nlockstep_log_repairs_total 1\n"), "{page}");
     assert!(page.contains("\nlockstep_damaged_files_total 1\n"), "{page}");
-    assert!(replica.log().contains("damaged file wal-000000000001.log: at byte 8192"), "{}", replica.log());
+    assert!(replica.log().contains("damaged file wal-000000000001.log: at byte "), "{}", replica.log());
     let corruption = replica.status_report().await.expect("a status").corruption.expect("the damage is reported");
     assert_eq!((corruption.files, corruption.log), (1, true));
     assert!(corruption.last.contains("wal-000000000001.log"), "{corruption:?}");
@@ -85,4 +82,64 @@ async fn disk_probe_warns_if_it_cannot_create_its_file_unless_the_name_has_vanis
     // The dangling link gives the same error as a lost race for the name.
     fs::rename(&obstacle, obstacle.with_extension("moved")).expect("modify the test directory");
     eventually("the warning ends", || async { warning().await.is_none().then_some(()) }).await;
+}
+
+#[tokio::test]
+async fn restored_directory_waits_and_its_forced_vote_is_reported_with_the_lost_writes() {
+    let mut service = Service::bootstrapped(3).await;
+    let leader = service.leader().await;
+    let restored = (leader + 1) % 3;
+    let laggard = (leader + 2) % 3;
+    let data = service.replicas[restored].data.clone();
+    let copy = data.with_extension("copy");
+    service.replicas[restored].kill();
+    fs::create_dir(&copy).expect("create a directory");
+    for file in fs::read_dir(&data).expect("list the directory") {
+        let file = file.expect("list the directory");
+        fs::copy(file.path(), copy.join(file.file_name())).expect("copy a file");
+    }
+    service.replicas[restored].start();
+    let replica = &service.replicas[restored];
+    eventually("it is ready", || async { replica.status().await.filter(|status| status.is_ready()) }).await;
+    service.replicas[laggard].kill();
+    // The leader samples the acknowledgements every 50 ms, and a later write takes that evidence to its disk.
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_millis(200) {
+        service.replicas[leader].put("lost", "value").await.expect("a quorum is up");
+    }
+    service.replicas[leader].put("lost too", "value").await.expect("a quorum is up");
+    service.replicas[leader].kill();
+    service.replicas[restored].kill();
+    fs::remove_dir_all(&data).expect("remove the directory");
+    fs::rename(&copy, &data).expect("restore the directory");
+
+    service.replicas[restored].start();
+    service.replicas[laggard].start();
+    let waiting = warning_of(&service.replicas[restored], WarningKind::CopiedVolume).await;
+    assert!(waiting.message.contains("is a copy"), "{waiting:?}");
+
+    // The administrator takes the leader for lost.
+    service.replicas[restored].kill();
+    fs::remove_file(data.join("origin")).expect("the file exists");
+    service.replicas[restored].start();
+    let replica = &service.replicas[laggard];
+    eventually("two replicas serve", || async { replica.put("other", "value").await.ok() }).await;
+
+    service.replicas[leader].start();
+    let replica = &service.replicas[leader];
+    let lost = warning_of(replica, WarningKind::LostBlocks).await;
+    let file = replica.data.join(lost.message.rsplit(' ').next().expect("the message names a file"));
+    let text = eventually("the file is written", || async { fs::read_to_string(&file).ok() }).await;
+    assert!(text.contains(r#"Put { key: b"lost too", value: b"value" }"#), "{text}");
+    assert!(replica.log().contains("the service has lost blocks"), "{}", replica.log());
+    assert!(metrics(replica).await.contains("\nlockstep_warning{kind=\"lost_blocks\"} 2\n"));
+
+    fs::remove_file(&file).expect("the file exists");
+    let is_cleared = || async { metrics(replica).await.contains("{kind=\"lost_blocks\"} 0\n").then_some(()) };
+    eventually("the warning ends", is_cleared).await;
+}
+
+async fn warning_of(replica: &Replica, kind: WarningKind) -> Warning {
+    let find = || async { replica.status_report().await?.warnings.into_iter().find(|warning| warning.kind == kind) };
+    eventually("the replica warns", find).await
 }

@@ -182,6 +182,15 @@ impl Replica {
         kept
     }
 
+    /// Flips a bit of `text` in the first segment of the log.
+    pub fn damage_log(&self, text: &str) {
+        let file = self.data.join("wal-000000000001.log");
+        let mut bytes = fs::read(&file).expect("the file exists");
+        let at = bytes.windows(text.len()).position(|window| window == text.as_bytes()).expect("the log has the text");
+        bytes[at] ^= 1;
+        fs::write(&file, bytes).expect("modify the file");
+    }
+
     pub fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| child.try_wait().expect("control the child process").is_none())
     }

@@ -111,11 +111,7 @@ async fn damaged_log_of_single_voter_is_refused() {
         replica.put(&format!("key-{index}"), "value").await.expect("the single voter serves");
     }
     replica.kill();
-    let file = replica.data.join("wal-000000000001.log");
-    let mut bytes = fs::read(&file).expect("the file exists");
-    // Flip a bit in one of the first batches, far from the end of the log.
-    bytes[4096 + 4096 + 300] ^= 1;
-    fs::write(&file, &bytes).expect("modify the file");
+    replica.damage_log("key-3");
     let line = refusal(replica).await;
     assert!(line.starts_with("lockstep replica: log batch "), "{line}");
     assert!(line.contains("is damaged"), "{line}");

@@ -16,6 +16,11 @@ pub fn is_unreadable(error: &io::Error) -> bool {
     errors.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
+/// Returns true if [`Disk::read_lossy`] has put these bytes in the place of an unreadable block.
+pub(crate) fn is_filler(block: &[u8]) -> bool {
+    block.iter().all(|byte| *byte == UNREADABLE)
+}
+
 /// What tells a file from a copy of it. The device number is no part of it, because it can change with each mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileId {

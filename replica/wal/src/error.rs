@@ -163,8 +163,10 @@ pub enum Fault {
         /// The size according to the header.
         expected: u64,
     },
-    /// The seal or a sync marker is unreadable, so batches may be missing from the end of the log.
+    /// The seal is unreadable, so a segment may be missing from the end of the log.
     Unreadable,
+    /// The sync markers are damaged too, so it is not known where the log ended.
+    EndUnknown,
     /// Two structures are each valid but contradict each other.
     Contradiction(&'static str),
 }
@@ -177,7 +179,8 @@ impl fmt::Display for Fault {
             Fault::SegmentMissing => f.write_str("the segment is missing"),
             Fault::SegmentHeader => f.write_str("the segment header is damaged"),
             Fault::SegmentShort { len, expected } => write!(f, "the segment has only {len} of {expected} bytes"),
-            Fault::Unreadable => f.write_str("the seal or a sync marker is unreadable, so batches may be missing"),
+            Fault::Unreadable => f.write_str("the seal is unreadable, so batches may be missing"),
+            Fault::EndUnknown => f.write_str("its sync marker is damaged too, so batches may be missing"),
             Fault::Contradiction(what) => f.write_str(what),
         }
     }

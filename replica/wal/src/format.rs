@@ -261,10 +261,9 @@ impl BatchHeader {
         out
     }
 
-    /// Decodes a header and checks that it belongs at this position of this log. [`check_batch`] verifies the digest.
-    pub fn decode(bytes: &[u8], id: &WalId, segment: u64, offset: u64) -> Option<BatchHeader> {
-        let head: &[u8; BATCH] = bytes.first_chunk()?;
-        let header = BatchHeader {
+    /// Returns the fields of a header, which may be damaged or no header at all.
+    pub fn read_unchecked(head: &[u8; BATCH]) -> BatchHeader {
+        BatchHeader {
             id: WalId { service: array_at(head, 48), replica: array_at(head, 64) },
             seq: BatchSeq(u64_at(head, 8)),
             segment: u64_at(head, 16),
@@ -273,7 +272,13 @@ impl BatchHeader {
             records: u32_at(head, 36),
             metadata_len: u32_at(head, 40),
             previous: array_at(head, 80),
-        };
+        }
+    }
+
+    /// Decodes a header and checks that it belongs at this position of this log. [`check_batch`] verifies the digest.
+    pub fn decode(bytes: &[u8], id: &WalId, segment: u64, offset: u64) -> Option<BatchHeader> {
+        let head: &[u8; BATCH] = bytes.first_chunk()?;
+        let header = BatchHeader::read_unchecked(head);
         let placed = header.id == *id && header.segment == segment && header.offset == offset;
         let sized =
             header.metadata_len as usize <= MAX_METADATA && header.len as usize >= BATCH + header.metadata_len as usize;
@@ -359,6 +364,19 @@ pub(crate) struct RecordSpan {
 /// Verifies a batch and returns its digest. `bytes` must be exactly `header.len` long. Stores the positions of the
 /// records in `found`.
 pub(crate) fn check_batch(header: &BatchHeader, bytes: &[u8], found: &mut Vec<RecordSpan>) -> Option<Digest> {
+    let digest = follow_frames(header, bytes, found)?;
+    let is_intact = |span: &RecordSpan| {
+        let frame_at = span.start - FRAME;
+        let frame = Frame::decode(bytes[frame_at..].first_chunk().expect("the span follows its frame"));
+        let payload = &bytes[span.start..span.start + span.len as usize];
+        frame.seq == header.seq && frame.covers(&header.id, header.segment, header.offset + frame_at as u64, payload)
+    };
+    (digest == claimed_digest(bytes) && found.iter().all(is_intact)).then_some(digest)
+}
+
+/// Finds the records of a batch by the lengths in their frames, without reading any payload. Returns the digest of the
+/// batch as it is, or `None` if the records do not fill `bytes` exactly.
+pub(crate) fn follow_frames(header: &BatchHeader, bytes: &[u8], found: &mut Vec<RecordSpan>) -> Option<Digest> {
     found.clear();
     let head: &[u8; BATCH] = bytes.first_chunk()?;
     let mut at = BATCH + header.metadata_len as usize;
@@ -368,16 +386,16 @@ pub(crate) fn check_batch(header: &BatchHeader, bytes: &[u8], found: &mut Vec<Re
         let raw: &[u8; FRAME] = bytes.get(at..)?.first_chunk()?;
         let frame = Frame::decode(raw);
         let start = at + FRAME;
-        let payload = bytes.get(start..start.checked_add(frame.len as usize)?)?;
-        if frame.seq != header.seq || !frame.covers(&header.id, header.segment, header.offset + at as u64, payload) {
-            return None;
-        }
         hasher.update(raw);
         found.push(RecordSpan { kind: frame.kind, start, len: frame.len });
-        at = start + payload.len();
+        at = start.checked_add(frame.len as usize)?;
     }
-    let digest = *hasher.finalize().as_bytes();
-    (at == bytes.len() && head[112..] == digest).then_some(digest)
+    (at == bytes.len()).then(|| *hasher.finalize().as_bytes())
+}
+
+/// Returns the digest in the header of a batch, which must be at least as long as that header.
+pub(crate) fn claimed_digest(batch: &[u8]) -> Digest {
+    array_at(batch, 112)
 }
 
 fn put(out: &mut [u8], at: usize, bytes: &[u8]) {

@@ -11,7 +11,7 @@
 //! | [`Writer`] | WAL thread | Makes batches durable and deletes compacted segments. |
 //! | [`Allocator`] | a background thread | Zero-fills the next segment before the writer needs it. |
 //! | [`Reader`] | any thread | Reads one committed record and verifies its digest. |
-//! | [`SegmentCheck`] | any thread | Scrubs a full segment for latent corruption. |
+//! | [`SegmentCheck`] | any thread | Scrubs a segment for latent corruption. |
 //! | [`Disk`] | all of the above | Abstracts the data directory: a [`FileDisk`], or the simulator's disk. |
 //!
 //! # Group commit
@@ -40,7 +40,7 @@
 //! marker for it or for a later batch. Otherwise it is torn.
 //!
 //! A valid batch does not need its marker, and recovery rewrites a missing one. Damage to a single place therefore
-//! never destroys the latest metadata: either the last batch is intact or its marker is (see [`last_metadata`]).
+//! never destroys the latest metadata: either the last batch is intact or its marker is.
 //!
 //! This design has a gap. The marker of the last batch is only in the page cache for a short time, about 10 ms in a
 //! replica. If the machine loses power in that window *and* the batch is damaged, recovery treats the batch as torn,
@@ -121,8 +121,9 @@
 //!
 //! Damage to padding, sync markers or seals loses no record. Recovery repairs it and reports a [`MetadataCorruption`].
 //!
-//! If a batch is corrupt, a caller that can fetch its records from elsewhere saves the result of [`last_metadata`],
-//! truncates the log at the damage with [`truncate_at`] and opens it again.
+//! If a batch is corrupt, a caller that can fetch records from elsewhere opens the log with [`Wal::open_damaged`],
+//! which keeps every intact record and reports each [`Gap`]. If even the end of the log is lost, the caller first
+//! truncates it with [`truncate_at`].
 
 // Normal builds depend on no other Lockstep crate, so they need their own `planted!`.
 #[cfg(planted)]
@@ -139,13 +140,14 @@ mod disk;
 mod error;
 mod file;
 mod format;
+mod gaps;
 mod metadata_corruption;
 mod reader;
 mod recover;
 mod repair;
-mod salvage;
 mod scrub;
 mod spares;
+mod truncate;
 mod wal;
 mod writer;
 
@@ -156,12 +158,13 @@ use bytes::Bytes;
 pub use disk::{Disk, FileId, is_unreadable};
 pub use error::{CommitError, DiskError, Fault, IoFailure, OpenError, PrepareError, ReadError};
 pub use file::FileDisk;
+pub use gaps::{Gap, Loss};
 pub use metadata_corruption::MetadataCorruption;
-pub use reader::Reader;
-pub use recover::{Replay, read};
-pub use salvage::{intact_tail, last_metadata, log_exists, remove_quarantined, truncate_at};
+pub use reader::{Reader, read_record};
+pub use recover::{Replay, read, read_damaged};
 pub use scrub::SegmentCheck;
 pub use spares::Allocator;
+pub use truncate::{log_exists, remove_quarantined, truncate_at};
 pub use wal::{Compaction, Prepared, Wal};
 pub use writer::{CompactionStats, Writer};
 

@@ -78,6 +78,16 @@ impl Mismatch {
         })
     }
 
+    /// Returns the mismatch of a segment header that is damaged, and should be this one.
+    pub fn header(header: &SegmentHeader) -> Mismatch {
+        let at = MetadataCorruption { segment: header.segment, offset: 0 };
+        Mismatch { at, contents: header.encode().to_vec(), durable_with: None }
+    }
+
+    pub fn segment(&self) -> u64 {
+        self.at.segment
+    }
+
     /// Returns true if no crash explains the mismatch, given that all batches up to `synced` were synced.
     pub fn is_damage(&self, synced: BatchSeq) -> bool {
         self.durable_with.is_none_or(|batch| batch <= synced)

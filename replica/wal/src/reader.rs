@@ -21,16 +21,21 @@ impl<D: Disk> Reader<D> {
 
     /// Reads the payload at `location` and verifies its digest, which binds it to this position in this log.
     pub fn read(&self, location: Location) -> Result<Bytes, ReadError> {
-        let name = segment_name(location.segment);
-        let damaged = ReadError::Damaged { segment: location.segment, offset: location.offset };
-        let Some(at) = location.offset.checked_sub(FRAME as u64) else { return Err(damaged) };
-        let mut bytes = BytesMut::zeroed(FRAME + location.len as usize);
-        self.disk.read_at(&name, at, &mut bytes).map_err(IoFailure::of("read", &name))?;
-        let bytes = bytes.freeze();
-        let frame = Frame::decode(bytes.first_chunk().expect("the buffer holds at least a frame"));
-        let payload = bytes.slice(FRAME..);
-        if frame.covers(&self.id, location.segment, at, &payload) { Ok(payload) } else { Err(damaged) }
+        read_record(&*self.disk, &self.id, location)
     }
+}
+
+/// Like [`Reader::read`], for a caller that has only the disk.
+pub fn read_record(disk: &impl Disk, id: &WalId, location: Location) -> Result<Bytes, ReadError> {
+    let name = segment_name(location.segment);
+    let damaged = ReadError::Damaged { segment: location.segment, offset: location.offset };
+    let Some(at) = location.offset.checked_sub(FRAME as u64) else { return Err(damaged) };
+    let mut bytes = BytesMut::zeroed(FRAME + location.len as usize);
+    disk.read_at(&name, at, &mut bytes).map_err(IoFailure::of("read", &name))?;
+    let bytes = bytes.freeze();
+    let frame = Frame::decode(bytes.first_chunk().expect("the buffer holds at least a frame"));
+    let payload = bytes.slice(FRAME..);
+    if frame.covers(id, location.segment, at, &payload) { Ok(payload) } else { Err(damaged) }
 }
 
 impl<D> Clone for Reader<D> {

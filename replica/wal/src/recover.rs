@@ -11,11 +11,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 
+use crate::disk::is_filler;
 use crate::error::{Fault, IoFailure, OpenError};
 use crate::format::{
     self, BATCH, BLOCK, BatchHeader, DATA_AT, DecodedHeader, Digest, RecordSpan, SEGMENT_HEADER, SEGMENT_OVERHEAD,
     SLOTS, Seal, SegmentHeader, SyncMarker, TRAILER, ZEROS, seal_at, segment_name, segment_number, slot_at,
 };
+use crate::gaps::{self, Gap};
 use crate::metadata_corruption::Mismatch;
 use crate::repair::{self, Tail};
 use crate::wal::{Cursor, valid_segment_bytes};
@@ -34,9 +36,9 @@ pub(crate) struct RecentBatch {
 
 /// The header and trailer of a segment file.
 pub(crate) struct Segment {
-    number: u64,
+    pub number: u64,
     /// The size of the file.
-    len: u64,
+    pub len: u64,
     /// `None` for a spare segment.
     pub header: Option<SegmentHeader>,
     pub trailer: Trailer,
@@ -47,8 +49,6 @@ pub(crate) struct Trailer {
     /// The valid markers.
     pub markers: Vec<SyncMarker>,
     pub seal: Option<Seal>,
-    /// True if part of the trailer is unreadable.
-    unreadable: bool,
     /// The raw trailer. Empty if the file is too short.
     bytes: Vec<u8>,
 }
@@ -65,6 +65,23 @@ impl Segment {
     pub fn is_in_use(&self) -> bool {
         self.header.is_some()
     }
+
+    /// Returns true if the file is shorter than its header says.
+    pub fn is_short(&self) -> bool {
+        self.header.is_some_and(|header| self.len < header.segment_bytes)
+    }
+
+    /// Returns the offset at which the space for batches ends, or the file if that is earlier. Without a header or a
+    /// trailer, batches may reach the end of the file.
+    pub fn end_of_batches(&self) -> u64 {
+        let whole_blocks = self.len - self.len % BLOCK;
+        let has_trailer = !self.trailer.markers.is_empty() || self.trailer.seal.is_some();
+        match self.header {
+            Some(header) => seal_at(header.segment_bytes).min(whole_blocks),
+            None if has_trailer => seal_at(self.len).min(whole_blocks),
+            None => whole_blocks,
+        }
+    }
 }
 
 /// The result of [`recover`].
@@ -79,13 +96,18 @@ pub(crate) struct Recovered {
 }
 
 /// A log that passed verification.
-struct VerifiedLog {
-    tail: Tail,
-    first_segment: u64,
-    segments: u64,
-    /// Blocks with corrupt padding, markers or seals.
-    damaged: Vec<Mismatch>,
+pub(crate) struct VerifiedLog {
+    pub tail: Tail,
+    pub first_segment: u64,
+    pub segments: u64,
+    /// Blocks with corrupt padding, markers, seals or segment headers.
+    pub damaged: Vec<Mismatch>,
+    /// The segments that have no file.
+    pub missing: Vec<u64>,
 }
+
+/// The log, if there is one, and the sizes of the spare segments by number.
+pub(crate) type Verified = (Option<VerifiedLog>, BTreeMap<u64, u64>);
 
 /// Receives the contents of a log that is being opened, in order.
 pub trait Replay {
@@ -99,6 +121,16 @@ pub trait Replay {
     fn skip(&mut self, _segment: u64, _digest: &[u8; 32]) -> bool {
         false
     }
+
+    /// Takes a record that a search has found in the midst of damage. It is intact, but may be an imitation inside a
+    /// user's value. Only [`Wal::open_damaged`](crate::Wal::open_damaged) and [`read_damaged`] report any.
+    fn unproven_record(&mut self, record: RecoveredRecord) {
+        self.record(record);
+    }
+
+    /// Takes a damaged place between two records. Only [`Wal::open_damaged`](crate::Wal::open_damaged) and
+    /// [`read_damaged`] report any.
+    fn gap(&mut self, _gap: Gap) {}
 }
 
 impl<F: FnMut(RecoveredRecord) + ?Sized> Replay for &mut F {
@@ -107,15 +139,14 @@ impl<F: FnMut(RecoveredRecord) + ?Sized> Replay for &mut F {
     }
 }
 
-/// Verifies and repairs the log. See [`crate::Wal::open`].
+/// Makes a verified log ready for writing, or creates one. See [`crate::Wal::open`].
 pub(crate) fn recover<D: Disk>(
     disk: &D,
     id: &WalId,
     options: &Options,
-    replay: &mut dyn Replay,
+    (verified, spares): Verified,
 ) -> Result<Recovered, OpenError> {
-    let (verified, spares) = verify(disk, id, replay)?;
-    let Some(VerifiedLog { tail, first_segment, segments, damaged }) = verified else {
+    let Some(VerifiedLog { tail, first_segment, segments, damaged, missing }) = verified else {
         return Ok(repair::create(disk, id, options, spares)?);
     };
     // Only a compaction recycles segments.
@@ -123,6 +154,7 @@ pub(crate) fn recover<D: Disk>(
     let torn_tail = repair::finalize_tail(disk, id, &tail)?.filter(|_| !ends_in_old_contents);
     let repaired =
         damaged.into_iter().map(|block| block.repair(disk, tail.cursor.segment)).collect::<Result<_, _>>()?;
+    gaps::fill_missing(disk, &missing)?;
     let spares = repair::spares(disk, options, spares)?;
     let last = tail.recent.back().map(|recent| &recent.marker);
     let recovery = Recovery {
@@ -145,17 +177,23 @@ pub(crate) fn recover<D: Disk>(
 /// # Errors
 /// The same as for [`Wal::open`](crate::Wal::open). The caller must then discard the visited records.
 pub fn read<D: Disk>(disk: &D, id: &WalId, visit: &mut dyn FnMut(RecoveredRecord)) -> Result<Option<Bytes>, OpenError> {
-    let (verified, _) = verify(disk, id, &mut &mut *visit)?;
-    Ok(verified.and_then(|verified| Some(verified.tail.recent.back()?.marker.metadata.clone())))
+    verify(disk, id, &mut &mut *visit).map(last_metadata)
 }
 
-/// Verifies the log without modifying it. Returns the log, if there is one, and the sizes of the spare segments by
-/// number.
-fn verify<D: Disk>(
-    disk: &D,
-    id: &WalId,
-    replay: &mut dyn Replay,
-) -> Result<(Option<VerifiedLog>, BTreeMap<u64, u64>), OpenError> {
+/// Like [`read`], but continues past damage, as [`Wal::open_damaged`](crate::Wal::open_damaged) does.
+///
+/// # Errors
+/// The same as for that function.
+pub fn read_damaged<D: Disk>(disk: &D, id: &WalId, replay: &mut dyn Replay) -> Result<Option<Bytes>, OpenError> {
+    gaps::verify(disk, id, replay).map(last_metadata)
+}
+
+fn last_metadata((log, _): Verified) -> Option<Bytes> {
+    Some(log?.tail.recent.back()?.marker.metadata.clone())
+}
+
+/// Verifies the log without modifying it.
+pub(crate) fn verify<D: Disk>(disk: &D, id: &WalId, replay: &mut dyn Replay) -> Result<Verified, OpenError> {
     let mut segments = inspect_segments(disk, id)?;
     let last_in_use = check_segment_sequence(&segments)?;
     let spares = segments.split_off(&(last_in_use + 1)).into_values().map(|spare| (spare.number, spare.len)).collect();
@@ -184,13 +222,23 @@ fn verify<D: Disk>(
         return Err(scan.corrupt(first.segment - 1, 0, sequence, Fault::SegmentMissing));
     }
     let synced = scan.synced();
-    let damaged = scan.mismatches.into_iter().filter(|mismatch| mismatch.is_damage(synced)).collect();
+    let damaged: Vec<Mismatch> = scan.mismatches.into_iter().filter(|mismatch| mismatch.is_damage(synced)).collect();
+    // The evidence of more batches may have been damaged together with the first of them.
+    let last_segment = &segments[&last_in_use];
+    let has_damaged_metadata = damaged.iter().any(|mismatch| mismatch.segment() == last_in_use);
+    let is_later = |batch: &VerifiedBatch| batch.header.seq > next;
+    if may_hide_marker(disk, last_segment, offset, next, &previous)?
+        || (has_damaged_metadata && find_later_batch(disk, id, last_segment, offset, is_later)?.is_some())
+    {
+        return Err(OpenError::Corrupt { segment: last_in_use, offset, sequence: next, fault: Fault::EndUnknown });
+    }
     let recent = scan.recent;
     let active = segments.last_key_value().and_then(|(_, segment)| segment.header).expect("the segment is in use");
     let cursor = Cursor { segment: active.segment, offset, end: seal_at(active.segment_bytes), next, previous };
     let before = segments.get(&(active.segment - 1)).and_then(|segment| segment.header);
     let tail = Tail { cursor, header: active, before, recent };
-    Ok((Some(VerifiedLog { tail, first_segment: first.segment, segments: segments.len() as u64, damaged }), spares))
+    let segments = segments.len() as u64;
+    Ok((Some(VerifiedLog { tail, first_segment: first.segment, segments, damaged, missing: Vec::new() }), spares))
 }
 
 /// Reads the header and trailer of every segment from the device.
@@ -205,8 +253,8 @@ pub(crate) fn inspect_segments<D: Disk>(disk: &D, id: &WalId) -> Result<BTreeMap
     Ok(segments)
 }
 
-/// Reads the header and trailer of one segment from the device, and checks that they are consistent.
-pub(crate) fn inspect_segment<D: Disk>(disk: &D, id: &WalId, number: u64) -> Result<Segment, OpenError> {
+/// Reads the header and trailer of one segment from the device.
+pub(crate) fn read_segment<D: Disk>(disk: &D, id: &WalId, number: u64) -> Result<Segment, OpenError> {
     let file = segment_name(number);
     if !planted!("cache-believed") {
         disk.drop_cache(&file).map_err(IoFailure::of("drop the cache of", &file))?;
@@ -227,8 +275,13 @@ pub(crate) fn inspect_segment<D: Disk>(disk: &D, id: &WalId, number: u64) -> Res
         DecodedHeader::Invalid => None,
     };
     let trailer = read_trailer(disk, id, number, len, header.as_ref())?;
-    let segment = Segment { number, len, header, trailer };
+    Ok(Segment { number, len, header, trailer })
+}
 
+/// Like [`read_segment`], and checks that the header, the trailer and the file's size are consistent.
+pub(crate) fn inspect_segment<D: Disk>(disk: &D, id: &WalId, number: u64) -> Result<Segment, OpenError> {
+    let segment = read_segment(disk, id, number)?;
+    let len = segment.len;
     let corrupt = |sequence, fault| Err(OpenError::Corrupt { segment: number, offset: 0, sequence, fault });
     match &segment.header {
         Some(header) if !valid_segment_bytes(header.segment_bytes) => {
@@ -241,13 +294,7 @@ pub(crate) fn inspect_segment<D: Disk>(disk: &D, id: &WalId, number: u64) -> Res
         // A header is durable before anything else is written to its segment. If there is other valid data, the header
         // was lost.
         None => {
-            let first = segment.trailer.markers.iter().map(|marker| marker.seq).min();
-            let first = first.or(segment.trailer.seal.as_ref().map(|seal| seal.next));
-            let first = match first {
-                Some(first) => Some(first),
-                None => read_batch(disk, id, number, DATA_AT, len, None, &mut Vec::new())?.map(|read| read.header.seq),
-            };
-            if let Some(first) = first {
+            if let Some(first) = first_batch_of(disk, id, &segment)? {
                 return corrupt(first, Fault::SegmentHeader);
             }
         }
@@ -255,8 +302,78 @@ pub(crate) fn inspect_segment<D: Disk>(disk: &D, id: &WalId, number: u64) -> Res
     Ok(segment)
 }
 
+/// Returns an early batch of a segment without a header, if its trailer or its first batch shows that it is in use.
+pub(crate) fn first_batch_of<D: Disk>(disk: &D, id: &WalId, segment: &Segment) -> Result<Option<BatchSeq>, IoFailure> {
+    let marked = segment.trailer.markers.iter().map(|marker| marker.seq).min();
+    if let Some(batch) = marked.or(segment.trailer.seal.map(|seal| seal.next)) {
+        return Ok(Some(batch));
+    }
+    let first = read_batch(disk, id, segment.number, DATA_AT, segment.len, None, &mut Vec::new())?;
+    Ok(first.map(|first| first.header.seq))
+}
+
+/// Finds the first valid batch of a segment that lies after `offset` and `is_wanted`.
+pub(crate) fn find_later_batch<D: Disk>(
+    disk: &D,
+    id: &WalId,
+    segment: &Segment,
+    offset: u64,
+    is_wanted: impl Fn(&VerifiedBatch) -> bool,
+) -> Result<Option<VerifiedBatch>, IoFailure> {
+    let end = segment.end_of_batches();
+    let mut found = Vec::new();
+    for offset in (offset + BLOCK..end).step_by(BLOCK as usize) {
+        let read = read_batch(disk, id, segment.number, offset, end, None, &mut found)?;
+        if let Some(batch) = read.filter(&is_wanted) {
+            return Ok(Some(batch));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns true if batch `next` may have been synced at `offset` of the last segment, although it is invalid and has no
+/// valid sync marker. That takes damage to its slot, and some sign that the batch or its marker was written.
+pub(crate) fn may_hide_marker<D: Disk>(
+    disk: &D,
+    segment: &Segment,
+    offset: u64,
+    next: BatchSeq,
+    previous: &Digest,
+) -> Result<bool, IoFailure> {
+    let end = segment.end_of_batches();
+    let slot = segment.trailer.block(slot_at(0, next));
+    let holds_marker = segment.trailer.markers.iter().any(|marker| marker.seq.0 % SLOTS == next.0 % SLOTS);
+    let holds_earlier_marker = SyncMarker::begins(slot, BatchSeq(next.0.wrapping_sub(SLOTS)));
+    let is_free = holds_marker || holds_earlier_marker || slot == ZEROS;
+    if offset >= end || is_free {
+        return Ok(false);
+    }
+    // A marker is written only after its batch is durable, so even the start of one is evidence.
+    if SyncMarker::begins(slot, next) {
+        return Ok(true);
+    }
+
+    let name = segment_name(segment.number);
+    let mut block = [0; BLOCK as usize];
+    disk.read_lossy(&name, offset, &mut block).map_err(IoFailure::of("read", &name))?;
+    let head = block.first_chunk().expect("a block holds a batch header");
+    let is_slot_unreadable = is_filler(slot);
+    Ok(format::resembles_batch(head, next, segment.number, previous) || (is_slot_unreadable && block != ZEROS))
+}
+
+/// Adds a batch to the most recent ones, and drops what recovery no longer needs of the others.
+pub(crate) fn remember(recent: &mut VecDeque<RecentBatch>, batch: RecentBatch) {
+    recent.push_back(batch);
+    if recent.len() > SLOTS as usize {
+        recent.pop_front();
+    }
+    if let Some(old) = recent.len().checked_sub(REWRITTEN + 1) {
+        recent[old].bytes = Bytes::new();
+    }
+}
+
 /// Reads the trailer of a segment. Its position follows from the header or, without one, from the file size `len`.
-pub(crate) fn read_trailer<D: Disk>(
+fn read_trailer<D: Disk>(
     disk: &D,
     id: &WalId,
     number: u64,
@@ -265,14 +382,14 @@ pub(crate) fn read_trailer<D: Disk>(
 ) -> Result<Trailer, IoFailure> {
     let size = header.map_or(len, |header| header.segment_bytes);
     if !(SEGMENT_OVERHEAD..=len).contains(&size) {
-        return Ok(Trailer { markers: Vec::new(), seal: None, unreadable: false, bytes: Vec::new() });
+        return Ok(Trailer { markers: Vec::new(), seal: None, bytes: Vec::new() });
     }
     let file = segment_name(number);
     let mut bytes = vec![0; TRAILER as usize];
-    let unreadable = disk.read_lossy(&file, seal_at(size), &mut bytes).map_err(IoFailure::of("read", &file))?;
+    disk.read_lossy(&file, seal_at(size), &mut bytes).map_err(IoFailure::of("read", &file))?;
     let slot = |slot| SyncMarker::decode(&bytes[slot_at(0, BatchSeq(slot)) as usize..], id, number, slot);
     let markers = (0..SLOTS).filter_map(slot).collect();
-    Ok(Trailer { markers, seal: Seal::decode(&bytes, id, number), unreadable, bytes })
+    Ok(Trailer { markers, seal: Seal::decode(&bytes, id, number), bytes })
 }
 
 /// Returns the number of the last segment in use, or 0 if there is none. Fails if a segment is missing or has lost its
@@ -382,7 +499,7 @@ impl<D: Disk> Scan<'_, D> {
         self.mismatches.extend(Mismatch::padding(&read));
         let offset = offset + format::padded(read.bytes.len() as u64);
         *position = ScanPosition { next: BatchSeq(next.0.saturating_add(1)), previous: read.digest, offset };
-        self.keep(read);
+        remember(&mut self.recent, read.into());
         Ok(true)
     }
 
@@ -419,43 +536,10 @@ impl<D: Disk> Scan<'_, D> {
                 Some(header) if header.first > next => {
                     Err(self.corrupt(number, at, next, Fault::Continued(header.first)))
                 }
-                // The unreadable part of the trailer may hold the very evidence that more batches were durable.
-                None if segment.trailer.unreadable && self.may_continue(segment, at, next)? => {
-                    Err(self.corrupt(number, at, next, Fault::Unreadable))
-                }
+                // An unreadable seal could hide that the next segment is missing.
+                None if is_filler(segment.trailer.block(0)) => Err(self.corrupt(number, at, next, Fault::Unreadable)),
                 Some(_) | None => Ok(()),
             },
-        }
-    }
-
-    /// Returns true if unreadable blocks could hide a continuation of the log after offset `at`. An unreadable seal
-    /// could hide a next segment. An unreadable slot could hide batch `next`, unless the space for that batch is still
-    /// zero.
-    fn may_continue(&self, segment: &Segment, at: u64, next: BatchSeq) -> Result<bool, IoFailure> {
-        let name = segment_name(segment.number);
-        let end = segment.header.map_or(segment.len, |header| seal_at(header.segment_bytes));
-        let read = |offset| {
-            let mut bytes = vec![0; BLOCK as usize];
-            let unreadable = self.disk.read_lossy(&name, offset, &mut bytes).map_err(IoFailure::of("read", &name))?;
-            Ok::<_, IoFailure>((unreadable, bytes != ZEROS))
-        };
-        let (seal_unreadable, _) = read(end)?;
-        let (slot_unreadable, _) = read(slot_at(end, next))?;
-        Ok(seal_unreadable || (slot_unreadable && at < end && read(at)?.1))
-    }
-
-    fn keep(&mut self, read: VerifiedBatch) {
-        let VerifiedBatch { header, bytes, padding: _, digest } = read;
-        // Copy the metadata, or it would keep the whole batch in memory.
-        let metadata = Bytes::copy_from_slice(&bytes[BATCH..BATCH + header.metadata_len as usize]);
-        let BatchHeader { seq, segment, offset, len, .. } = header;
-        let marker = SyncMarker { seq, segment, offset, len, digest, metadata };
-        self.recent.push_back(RecentBatch { marker, bytes });
-        if self.recent.len() > SLOTS as usize {
-            self.recent.pop_front();
-        }
-        if let Some(old) = self.recent.len().checked_sub(REWRITTEN + 1) {
-            self.recent[old].bytes = Bytes::new();
         }
     }
 
@@ -472,6 +556,15 @@ pub(crate) struct VerifiedBatch {
     /// The rest of the batch's last block.
     pub padding: BytesMut,
     pub digest: Digest,
+}
+
+impl From<VerifiedBatch> for RecentBatch {
+    fn from(VerifiedBatch { header, bytes, padding: _, digest }: VerifiedBatch) -> Self {
+        // Copy the metadata, or it would keep the whole batch in memory.
+        let metadata = Bytes::copy_from_slice(&bytes[BATCH..BATCH + header.metadata_len as usize]);
+        let BatchHeader { seq, segment, offset, len, .. } = header;
+        RecentBatch { marker: SyncMarker { seq, segment, offset, len, digest, metadata }, bytes }
+    }
 }
 
 impl VerifiedBatch {

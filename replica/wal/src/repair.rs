@@ -12,7 +12,7 @@ use crate::format::{
     segment_name, slot_at,
 };
 use crate::recover::{RecentBatch, Recovered};
-use crate::salvage::allocate;
+use crate::truncate::allocate;
 use crate::wal::Cursor;
 use crate::{BatchSeq, Disk, Options, Recovery, TornTail, WalId};
 

@@ -1,4 +1,4 @@
-//! Scrubbing: rereads a full segment in small steps while the log is in use, to find latent corruption.
+//! Scrubbing: rereads a segment in small steps while the log is in use, to find latent corruption.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -8,31 +8,48 @@ use crate::format::{DATA_AT, SegmentHeader};
 use crate::recover::{RecentBatch, Scan, ScanPosition, Segment, inspect_segment};
 use crate::{BatchSeq, Disk, RecoveredRecord, WalId};
 
-/// An incremental check of one segment. The segment must be full, that is, the log must continue in the next one.
+/// An incremental check of one segment.
 pub struct SegmentCheck {
     /// Contains only the segment being checked, in the form that [`Scan`] expects.
     segments: BTreeMap<u64, Segment>,
     header: SegmentHeader,
     position: ScanPosition,
     recent: VecDeque<RecentBatch>,
+    /// In the active segment, the offset up to which the batches were durable when the check began.
+    durable_end: Option<u64>,
 }
 
 impl SegmentCheck {
-    /// Starts a check. Verifies the header and the seal, and drops the segment's cache so that later reads reach the
-    /// device.
+    /// Starts to check a full segment. Verifies the header and the seal, and drops the segment's cache so that later
+    /// reads reach the device.
     ///
     /// # Errors
     /// Fails if the segment is corrupt or unreadable.
     pub fn begin<D: Disk>(disk: &D, id: &WalId, segment: u64) -> Result<Self, OpenError> {
+        Self::begin_until(disk, id, segment, None)
+    }
+
+    /// Like [`SegmentCheck::begin`], but also for the segment that is being written. Its batches must be durable up to
+    /// the offset `durable_end`, and only those are checked.
+    ///
+    /// # Errors
+    /// Fails if the segment is corrupt or unreadable.
+    pub fn begin_until<D: Disk>(
+        disk: &D,
+        id: &WalId,
+        segment: u64,
+        durable_end: Option<u64>,
+    ) -> Result<Self, OpenError> {
         let found = inspect_segment(disk, id, segment)?;
         let corrupt = |fault| OpenError::Corrupt { segment, offset: 0, sequence: BatchSeq(0), fault };
         let header = found.header.ok_or_else(|| corrupt(Fault::SegmentHeader))?;
-        if found.trailer.seal.is_none() {
+        if durable_end.is_none() && found.trailer.seal.is_none() {
             // Without a seal, the loss of the last batches could go unnoticed.
             return Err(corrupt(Fault::Contradiction("the segment is full but has no seal")));
         }
         let position = ScanPosition { next: header.first, previous: header.previous, offset: DATA_AT };
-        Ok(SegmentCheck { segments: BTreeMap::from([(segment, found)]), header, position, recent: VecDeque::new() })
+        let segments = BTreeMap::from([(segment, found)]);
+        Ok(SegmentCheck { segments, header, position, recent: VecDeque::new(), durable_end })
     }
 
     /// Verifies about `bytes` more bytes, and visits their records. Returns true at the end of the segment.
@@ -50,8 +67,16 @@ impl SegmentCheck {
         let mut scan = Scan { disk, id, segments: &self.segments, recent, found: Vec::new(), mismatches: Vec::new() };
         let until = self.position.offset + bytes;
         while self.position.offset < until {
+            if self.durable_end.is_some_and(|end| self.position.offset >= end) {
+                return Ok(true);
+            }
             if !scan.advance(&self.header, &mut self.position, visit)? {
                 let ScanPosition { next, previous, offset } = &self.position;
+                if self.durable_end.is_some() {
+                    let (segment, offset, sequence) = (self.header.segment, *offset, *next);
+                    let fault = Fault::Contradiction("a batch that was synced is no longer valid");
+                    return Err(OpenError::Corrupt { segment, offset, sequence, fault });
+                }
                 scan.check_chain_end(&self.segments[&self.header.segment], *next, previous, *offset)?;
                 return Ok(true);
             }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use crate::error::{CommitError, IoFailure};
 use crate::format::segment_name;
-use crate::salvage::allocate;
+use crate::truncate::allocate;
 use crate::{Disk, SPARES};
 
 /// The pool of spare segments, shared by the writer and the allocators of one log.

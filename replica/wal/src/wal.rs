@@ -11,7 +11,8 @@ use crate::error::{OpenError, PrepareError};
 use crate::format::{
     self, BATCH, BLOCK, BatchHeader, DATA_AT, Digest, FRAME, Frame, SEGMENT_OVERHEAD, Seal, SegmentHeader, SyncMarker,
 };
-use crate::recover::{Recovered, Replay};
+use crate::gaps;
+use crate::recover::{self, Recovered, Replay, Verified};
 use crate::{
     BatchSeq, Disk, Location, MAX_METADATA, Options, Reader, Record, RecoveredRecord, Recovery, WalId, Writer,
 };
@@ -81,11 +82,34 @@ impl<D: Disk> Wal<D> {
         options: Options,
         replay: &mut dyn Replay,
     ) -> Result<(Wal<D>, Recovery), OpenError> {
+        Self::open_verified(disk, id, options, |disk| recover::verify(disk, &id, replay))
+    }
+
+    /// Like [`Wal::open`], but continues past damage. `replay` gets every intact record and each [`Gap`](crate::Gap).
+    ///
+    /// # Errors
+    /// [`OpenError::Corrupt`] means here that the end of the log is lost. It names the position after the last valid
+    /// batch, at which the caller can [truncate](crate::truncate_at) the log.
+    pub fn open_damaged(
+        disk: Arc<D>,
+        id: WalId,
+        options: Options,
+        replay: &mut dyn Replay,
+    ) -> Result<(Wal<D>, Recovery), OpenError> {
+        Self::open_verified(disk, id, options, |disk| gaps::verify(disk, &id, replay))
+    }
+
+    fn open_verified(
+        disk: Arc<D>,
+        id: WalId,
+        options: Options,
+        verify: impl FnOnce(&D) -> Result<Verified, OpenError>,
+    ) -> Result<(Wal<D>, Recovery), OpenError> {
         if !valid_segment_bytes(options.segment_bytes) {
             return Err(OpenError::SegmentBytes { segment_bytes: options.segment_bytes });
         }
-        let Recovered { cursor, last_segment, spares, recovery } =
-            crate::recover::recover(&*disk, &id, &options, replay)?;
+        let verified = verify(&disk)?;
+        let Recovered { cursor, last_segment, spares, recovery } = recover::recover(&*disk, &id, &options, verified)?;
         let wal = Wal {
             disk,
             id,
@@ -220,6 +244,16 @@ impl<D: Disk> Wal<D> {
     /// Returns the segment that new batches go to. All lower segments are full.
     pub fn active_segment(&self) -> u64 {
         self.cursor.segment
+    }
+
+    /// Returns the segment and the offset at which the last prepared batch ends.
+    pub fn end(&self) -> (u64, u64) {
+        (self.cursor.segment, self.cursor.offset)
+    }
+
+    /// Gives up the rest of the active segment, so that the next batch starts a new one.
+    pub fn close_segment(&mut self) {
+        self.cursor.end = self.cursor.offset;
     }
 
     /// Returns the space for batches that is left in the active segment.

@@ -10,7 +10,7 @@ use common::{
     BLOCK, Batch, DATA_AT, ID, Image, MemDisk, SEAL_AT, SECTOR, batch, changed, log_of, near_content, open, open_err,
     open_with, small_log,
 };
-use lockstep_wal::{Fault, OpenError, SegmentCheck, WalId, last_metadata, truncate_at};
+use lockstep_wal::{Fault, OpenError, SegmentCheck, WalId, read_damaged, truncate_at};
 use proptest::prelude::*;
 
 /// Asserts that the log either opens with all `batches` or fails to open. Returns true if it opened.
@@ -320,7 +320,7 @@ fn corrupt_last_batch_fails_open_and_changes_nothing() {
          volume; if it is the only replica, back up its data directory first, then check the disk"
     );
     let OpenError::Corrupt { segment: 2, fault: Fault::SyncMarker(seq), .. } = error else { panic!("{error}") };
-    let metadata = last_metadata(&*disk, &ID).unwrap();
+    let metadata = read_damaged(&*disk, &ID, &mut &mut drop).unwrap();
     assert_eq!((seq.get(), metadata.as_deref()), (6, Some(&b"meta 6"[..])), "the sync marker has the latest metadata");
     assert!(disk.killed() == before);
 }

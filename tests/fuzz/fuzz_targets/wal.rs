@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use lockstep_fuzz::fuzz_target;
-use lockstep_wal::{BatchSeq, OpenError, RecoveredRecord, last_metadata, truncate_at};
+use lockstep_wal::{BatchSeq, OpenError, RecoveredRecord, read_damaged, truncate_at};
 
 #[path = "../../../replica/wal/tests/common/mod.rs"]
 mod common;
@@ -57,7 +57,12 @@ fn check(written: &Written, faults: &[u8]) {
     let image = damaged(written.image.clone(), faults);
     let (is_intact, is_single) = (image == written.image, faults.len() < 2 * FAULT_BYTES);
     let disk = MemDisk::of(image);
-    let metadata = last_metadata(&*disk, &ID).ok().flatten();
+    let mut check_record = |record: RecoveredRecord| {
+        let batch = usize::try_from(record.seq.get() - 1).ok().and_then(|index| written.batches.get(index));
+        let was_written = batch.is_some_and(|batch| batch.records.contains(&(record.kind, record.payload.to_vec())));
+        assert!(was_written, "reading past the damage invents a record");
+    };
+    let metadata = read_damaged(&*disk, &ID, &mut &mut check_record).ok().flatten();
     if is_intact || is_single && metadata.is_some() {
         assert_eq!(
             metadata.as_deref(),

@@ -1,7 +1,7 @@
 //! Recovery from a lost quorum: reads the surviving data directories, and never changes them
 //! (`docs/operations/recovery.md`).
 //!
-//! [`Survivor`] inspects one directory and can load its state. [`plan`] ranks the [`VolumeReport`]s, which may also
+//! A [`Survivor`] describes one directory and can load its state. [`plan`] ranks the [`VolumeReport`]s, which may also
 //! come from other processes as JSON, and explains what a recovery would lose. [`restore`](crate::restore) does the
 //! rest.
 
@@ -73,17 +73,31 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Inspects a directory without loading its state. If it is unusable, the report says why.
+    /// Inspects a single directory. See [`Survivor::open_all`].
     ///
     /// # Errors
-    /// The directory does not exist or cannot be listed.
+    /// As for that function.
     pub fn open(path: &Path) -> Result<Self, RecoverError> {
-        let disk = Overlay::open(path).map_err(|source| RecoverError::Directory { path: path.to_owned(), source })?;
-        let path = path.display().to_string();
-        Ok(match Salvage::open(Arc::new(disk)) {
+        Ok(Self::open_all(&[path.to_owned()])?.remove(0))
+    }
+
+    /// Inspects directories without loading their states. Each takes the blocks and chunks that it has lost from the
+    /// others. If one is unusable, its report says why.
+    ///
+    /// # Errors
+    /// A directory does not exist or cannot be listed.
+    pub fn open_all(paths: &[PathBuf]) -> Result<Vec<Self>, RecoverError> {
+        let mut disks = Vec::new();
+        for path in paths {
+            let disk = Overlay::open(path).map_err(|source| RecoverError::Directory { path: path.clone(), source })?;
+            disks.push(Arc::new(disk));
+        }
+        let names = paths.iter().map(|path| path.display().to_string());
+        let survivors = names.zip(Salvage::open_all(disks)).map(|(path, opened)| match opened {
             Ok(salvage) => Survivor { report: VolumeReport::of(path, &salvage), salvage: Some(salvage) },
             Err(error) => Survivor { report: VolumeReport::unusable(path, error.to_string()), salvage: None },
-        })
+        });
+        Ok(survivors.collect())
     }
 
     /// Returns what the directory holds.

@@ -147,7 +147,7 @@ async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
 
 async fn open(directories: Vec<PathBuf>) -> Result<Vec<Survivor>, CliError> {
     let _spinner = progress::spinner("inspecting the directories");
-    let opened = spawn_blocking(move || directories.iter().map(|path| Survivor::open(path)).collect());
+    let opened = spawn_blocking(move || Survivor::open_all(&directories));
     let survivors: Result<_, RecoverError> = opened.await.map_err(CliError::failed)?;
     survivors.map_err(|error| CliError::Usage(error.to_string()))
 }

@@ -18,6 +18,7 @@
 //! | `power-cut rX`, `restart rX` | Stops X and discards its unsynced records, or starts it from its disk. |
 //! | `damage rX H` | Destroys the blocks from height H on. The hard state survives, and X detects the loss. |
 //! | `damage rX H round=R` | Also destroys the hard state. X only knows that it never voted above round R. |
+//! | `restore rX` | Returns the destroyed blocks to X, as after a repair. |
 //! | `read rX ID` | Requests a linearizable read. |
 //! | `hand-over rX [rY]` | Requests a leadership transfer. |
 //! | `forge rX to=rY MESSAGE [epoch=E]` | Delivers a fabricated message from X to Y (see below). |
@@ -37,7 +38,7 @@
 use std::error::Error;
 
 use goldenscript::{Command, Context, Runner};
-use lockstep_consensus::Timing;
+use lockstep_consensus::{RestoredBlocks, Timing};
 
 use super::*;
 
@@ -148,6 +149,11 @@ impl Runner for World {
                     Record::Base(_) | Record::HardState(_) => None,
                 };
                 host.recovery_target = host.synced.iter().filter_map(block).map(|block| block.rank()).max();
+                let lost_block = |record: &Record| match record {
+                    Record::Block(block) if block.height() >= from => Some(block.clone()),
+                    _ => None,
+                };
+                host.detached = host.synced.iter().filter_map(lost_block).collect();
                 host.synced.retain(|record| block(record).is_none_or(|block| block.height < from));
                 if let Some(round) = args.take_key("round").map(str::parse::<u64>).transpose()? {
                     let above = View::before(round + 1);
@@ -155,6 +161,17 @@ impl Runner for World {
                     host.synced.retain(|record| block(record).is_some());
                     host.synced.push(Record::HardState(HardState::Timeout(above)));
                 }
+            }
+            "restore" => {
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
+                let host = self.hosts.get_mut(&at).expect("the replica exists");
+                let mut repaired = std::mem::take(&mut host.detached);
+                let last = repaired.pop().ok_or("no block is lost")?;
+                let headers = repaired.iter().map(|block| (*block.header(), block.hash())).collect();
+                host.blocks.extend(repaired.iter().map(|block| (block.height(), block.clone())));
+                host.synced.extend(repaired.into_iter().map(Record::Block));
+                let blocks = Box::new(RestoredBlocks { headers, last });
+                self.step(at, Input::Restored { blocks, committed: BlockRef::GENESIS });
             }
             "restart" => {
                 let at = slot(args.next_pos().ok_or("missing replica")?)?;

@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn format_is_frozen() {
-        let frozen = lockstep_fixtures::Fixtures::of("v8", FILE);
+        let frozen = lockstep_fixtures::Fixtures::of("v9", FILE);
         let note = DisputeNote { block: Height::new(57), digest: Digest::of(b"state"), peer: Slot::new(2) };
         frozen.check(FILE, &note, DisputeNote::encode, |bytes| DisputeNote::decode(bytes.into()).unwrap());
         frozen.finish();

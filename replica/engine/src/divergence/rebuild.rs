@@ -79,6 +79,11 @@ impl Divergence {
             out.start_job(Job::UpdateFence(self.halt.as_ref().and_then(Halt::fence)));
         }
         match self.halt.as_mut()? {
+            // A local snapshot is being loaded, and the memory may not hold a second state.
+            Halt::NoState(NoState { load_at: None, fetch_at, .. }) if now >= *fetch_at => {
+                *fetch_at = now.plus(FETCH_RETRY);
+                None
+            }
             Halt::NoState(NoState { fetch_at, .. })
             | Halt::Disputed(Dispute { stage: Stage::Fetching { fetch_at }, .. })
                 if now >= *fetch_at =>
@@ -172,6 +177,15 @@ impl Divergence {
         {
             (halt.load_at, halt.last_loaded) = (None, Some(manifest.block.height));
             out.start_job(load_job(manifest, snapshots));
+        }
+    }
+
+    /// Ends the pause between two attempts to load, because a snapshot has become intact.
+    pub fn on_snapshot_repaired(&mut self, now: Moment) {
+        if let Some(Halt::NoState(halt)) = &mut self.halt {
+            halt.load_pause = LOAD_PAUSE;
+            halt.last_loaded = None;
+            halt.load_at = halt.load_at.map(|_| now);
         }
     }
 

@@ -79,8 +79,8 @@ impl fmt::Display for DivergenceStatus {
             }
             Cause::Unreadable { base, why } => write!(
                 f,
-                "is fenced: its state cannot be read: {why}; it keeps its log and identity, and fetches a snapshot at \
-                 block {base} or later from the other replicas as soon as a quorum agrees on one"
+                "is fenced: its state cannot be read: {why}; it keeps its log and identity, and fetches the damaged \
+                 chunks, or an agreed snapshot at block {base} or later, from the other replicas"
             ),
         }
     }

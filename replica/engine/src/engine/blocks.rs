@@ -92,10 +92,13 @@ impl<D: Disk> Engine<D> {
         Ok(blocks)
     }
 
-    /// Handles a committed block that cannot be read. Once the damage is confirmed, the log is compacted past the block
-    /// if possible, so that peers are offered a snapshot instead.
+    /// Handles a committed block that cannot be read. Once the damage is confirmed, the block is fetched from a peer.
+    /// The log is also compacted past it if possible, so that peers are offered a snapshot instead.
     pub(super) fn on_unreadable_block(&mut self, now: Moment, height: Height, error: &ReadError) {
         let confirmed = self.scrubber.on_unreadable_block(now, height, error, &self.log, &mut self.outbox);
+        if confirmed {
+            self.repair_block(height);
+        }
         if confirmed
             && let Some(snapshot) = self.model.offered_snapshot()
             && snapshot.block.height >= height

@@ -11,6 +11,7 @@ use crate::client::{Answer, FrameRefusal, Operation, Refusal, Token};
 use crate::consensus::ConsensusView;
 use crate::execution::TaskDone;
 use crate::jobs::{FileError, Job, JobDone};
+use crate::log::copies::BlockId;
 use crate::message::PeerMessage;
 use crate::model::{Crash, Model, Notice};
 use crate::snapshots::Audience;
@@ -95,7 +96,8 @@ impl<D: Disk> Engine<D> {
             Event::Tick => self.notify(now, Notice::Tick),
             Event::Peer { from, epoch, message } => self.on_peer_message(now, from, epoch, message),
             Event::Verified { from, message } => {
-                if let (Model::Byzantine(byzantine), mut cx) = self.split() {
+                let was_for_repair = self.take_certified_reply(from, &message);
+                if !was_for_repair && let (Model::Byzantine(byzantine), mut cx) = self.split() {
                     byzantine.on_verified(now, from, message, &mut cx);
                 }
             }
@@ -142,6 +144,8 @@ impl<D: Disk> Engine<D> {
             Event::PeerConnected(peer, supported) => {
                 self.features.on_peer_connected(peer, supported);
                 self.clock.report_now();
+                self.snapshots.on_peer_connected(peer);
+                self.block_repair.search.on_connected(peer);
                 if self.divergence.is_halted() {
                     // The peer may have restarted from a snapshot that differs, and must not serve it.
                     self.announce_snapshots(now, Audience::All);
@@ -155,6 +159,7 @@ impl<D: Disk> Engine<D> {
             Event::PeerDisconnected(peer) => {
                 self.links.on_disconnected(peer);
                 self.snapshots.on_peer_disconnected(peer);
+                self.block_repair.search.on_disconnected(peer);
                 self.notify(now, Notice::Disconnected(peer));
             }
             Event::Dismissed => self.is_dismissed = true,
@@ -193,20 +198,33 @@ impl<D: Disk> Engine<D> {
                 (Model::Crash(crash), mut cx) => crash.on_message(now, from, epoch, message, &mut cx),
                 (Model::Byzantine(_), cx) => cx.outbox.report_fault(from, Fault::Malformed),
             },
+
+            // A chain that lacks blocks may not show the current members, and a piece that its digest names needs no
+            // trust in the sender. Only a replica that is known to be removed gets none.
+            _ if self.model.config().is_removed(from) && !self.model.accepts(from, epoch) => {}
+            PeerMessage::FetchChunk { digest } => self.snapshots.on_chunk_request(now, from, digest),
+            PeerMessage::Chunk { digest, bytes } => self.snapshots.on_chunk(now, from, digest, bytes, out),
+            PeerMessage::FetchBlock { height, hash } => self.block_repair.on_request(from, BlockId { height, hash }),
+            PeerMessage::Block { hash, bytes } => self.on_block_reply(from, hash, bytes),
+            PeerMessage::Offer { kept, agreed } => {
+                if let Model::Crash(crash) = &self.model {
+                    self.snapshots.on_offer(&agreed, &crash.consensus);
+                }
+                let announcement = PeerMessage::Snapshots { kept, wants_reply: false, wants_snapshot: false };
+                self.on_peer_message(now, from, epoch, announcement);
+            }
             _ if !self.model.admits(now, from, epoch) => {}
 
             PeerMessage::Snapshots { kept, wants_reply, wants_snapshot } => {
                 self.snapshots.on_announcement(from, kept, wants_reply, self.model.log_base(), out);
                 if wants_snapshot {
+                    if let Model::Crash(crash) = &self.model {
+                        self.snapshots.send_offer(from, &crash.consensus, &mut self.outbox);
+                    }
                     self.propose_snapshot(now);
                 }
                 self.check_snapshots(now);
             }
-            PeerMessage::FetchChunk { digest } => self.snapshots.on_chunk_request(now, from, digest),
-            PeerMessage::Chunk { digest, bytes } => self.snapshots.on_chunk(now, from, digest, bytes, out),
-
-            PeerMessage::FetchBlock { hash, .. } => out.send(from, PeerMessage::Block { hash, bytes: None }),
-            PeerMessage::Block { .. } => {}
 
             PeerMessage::Digests { generation, first, digests, acknowledged } => {
                 self.divergence.on_digests(from, generation, first, &digests, acknowledged);
@@ -289,6 +307,13 @@ impl<D: Disk> Engine<D> {
             }
             JobDone::Repairing(repair) => out.start_job(Job::Repair(repair)),
             JobDone::Repaired(outcome) => self.snapshots.on_repaired(now, outcome),
+            JobDone::ChunkReplaced(digest, result) => {
+                if self.snapshots.on_chunk_replaced(now, digest, result) {
+                    self.divergence.on_snapshot_repaired(now);
+                }
+            }
+            JobDone::BlocksChecked(lost, rest) => self.on_blocks_checked(&lost, rest),
+            JobDone::BlockStored(block, result) => self.on_block_stored(now, &block, result),
             JobDone::Swept(swept) => self.snapshots.on_swept(now, swept, out),
 
             // Updating small files.

@@ -6,7 +6,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `options`, `start` | Configuration, and startup from the data directory |
+//! | `options`, `start`, `open_log` | Configuration, and startup from the data directory |
 //! | `events` | The routing of peer messages and job results |
 //! | `markers` | The snapshots that a Byzantine leader asks for |
 //! | `network` | Timeouts and windows that follow the links |
@@ -14,6 +14,7 @@
 //! | `resources` | Measurements of the memory and the disk |
 //! | `execute` | Applying blocks and answering reads |
 //! | `blocks` | Serving and compacting blocks |
+//! | `repair` | Fetching, serving and restoring the blocks of a damaged log |
 //! | `backup` | Snapshots and blocks for backups |
 //! | `state` | Actions that span snapshots, divergence and the executor |
 //! | `status` | Status and readiness |
@@ -25,7 +26,9 @@ mod execute;
 mod health;
 mod markers;
 mod network;
+mod open_log;
 mod options;
+mod repair;
 mod resources;
 mod start;
 mod state;
@@ -38,6 +41,7 @@ use lockstep_proof::{EpochChange, History, ProofError, Verified};
 use lockstep_types::{Change, Epoch, FeatureLevel, Height, LogTime, ReplicaId};
 use lockstep_wal::{Disk, Writer};
 
+use crate::block_repair::BlockRepair;
 use crate::clock::Clock;
 use crate::consensus::ConsensusView;
 use crate::divergence::Divergence;
@@ -78,6 +82,7 @@ pub struct Engine<D: Disk> {
     divergence: Divergence,
     scrubber: Scrubber,
     indexer: Indexer,
+    block_repair: BlockRepair,
     recovery: LogRecovery,
     clock: Clock,
     links: Links,
@@ -134,6 +139,9 @@ impl<D: Disk> Engine<D> {
             self.notify(now, Notice::Tick);
         }
 
+        // A repaired log ends a recovery, which all later phases may wait for.
+        self.poll_block_repair(now);
+
         // 2. Requests become blocks.
         match self.split() {
             (Model::Crash(crash), mut cx) => crash.poll(now, &mut cx),
@@ -157,6 +165,7 @@ impl<D: Disk> Engine<D> {
         self.poll_snapshots(now);
         self.observe_progress(now);
         self.scrubber.poll(now, &self.log, &self.snapshots, &mut self.outbox);
+        self.examine_damaged_segments();
         let wants_indexes = self.execution.summary().has_spilled && !self.snapshots.is_disk_tight();
         self.indexer.poll(wants_indexes, &self.log, &mut self.outbox);
         if let (Model::Crash(crash), mut cx) = self.split() {
@@ -296,6 +305,7 @@ impl<D: Disk> Engine<D> {
             .min(of_state)
             .min(self.execution.deadline())
             .min(self.scrubber.deadline())
+            .min(self.block_repair.deadline())
             .min(self.links.deadline())
     }
 }

@@ -34,6 +34,7 @@ impl<D: Disk> Engine<D> {
             }
         };
         self.snapshots.set_network_delay(delay);
+        self.block_repair.search.network_delay = delay;
         self.observer.set_network_delay(delay);
         self.act_on_health(now);
     }

@@ -3,8 +3,8 @@
 //! Startup opens the checkpoint of a state that has spilled, or else loads the newest readable snapshot while it opens
 //! the log. It gives the recovered chain to consensus.
 //!
-//! Most damage does not stop it. A damaged log starts log recovery, and a replica without a usable snapshot starts
-//! fenced and fetches the state from its peers.
+//! Most damage does not stop it. A log that has lost blocks starts log recovery, and a replica without a usable
+//! snapshot starts fenced. Either fetches what it lacks from its peers.
 //!
 //! Without a checkpoint, the whole log is verified before the replica votes, including the part that the snapshot
 //! covers. The chain, the fallback to the older snapshot and the Byzantine notes all come from that part. It is cheaper
@@ -14,36 +14,36 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use lockstep_consensus::{Moment, Recovered};
+use lockstep_consensus::Moment;
 use lockstep_machine::{Executor, MachineError, SpillOptions, by_name};
 use lockstep_types::block::HEADER_BYTES_MAX;
-use lockstep_types::{BlockRef, FaultModel, Genesis, ReplicaId};
+use lockstep_types::{BlockRef, FaultModel, ReplicaId};
 use lockstep_wal::{Disk, RECORD_OVERHEAD};
 use thiserror::Error;
 
+use super::open_log::{LogOpener, OpenedLog};
 use super::{Engine, EngineOptions};
+use crate::block_repair::BlockRepair;
 use crate::clock::Clock;
 use crate::consensus::{ByzantineConsensus, ConsensusView, CrashConsensus};
-use crate::damage::Damage;
 use crate::divergence::{DisputeNote, Divergence};
 use crate::execution::Execution;
 use crate::features::Features;
-use crate::fence::{self, Fence, FenceError};
+use crate::fence::{Fence, FenceError};
 use crate::health::Health;
 use crate::identity::{Identity, IdentityError};
 use crate::lag::Lag;
 use crate::links::Links;
 use crate::log::index::Indexer;
-use crate::log::recovery::{self, RecoveryError, RecoveryTarget};
-use crate::log::{BaseKind, Log, LogError, reservation, wal_id};
+use crate::log::recovery::RecoveryError;
+use crate::log::{BaseKind, LogError, reservation};
 use crate::model::{Byzantine, Crash, Model, Notice};
 use crate::output::Outbox;
 use crate::receipts::Receipts;
 use crate::recovery::LogRecovery;
 use crate::requests::Requests;
-use crate::rollback::{BootReport, PeerRecords, RollbackDetector};
+use crate::rollback::{BootReport, RollbackDetector};
 use crate::scrubbing::Scrubber;
-use crate::sealed;
 use crate::snapshot_files::{MachineSpec, SnapshotError, packs, with_context};
 use crate::snapshots::Snapshots;
 use crate::space::Space;
@@ -139,9 +139,10 @@ impl<D: Disk> Engine<D> {
             Err(damage) => (None, Some(damage)),
         };
         let (checkpointed, mut resumed) = (checkpoint.as_ref().map(|(block, _)| *block), None);
-        let open = |snapshots: &mut _| {
-            open_log(&disk, identity, genesis, options.wal, fence.is_some(), checkpointed, snapshots)
-        };
+        let is_fenced = fence.is_some();
+        let opener =
+            LogOpener { disk: &disk, identity, genesis, options: options.wal, is_fenced, checkpoint: checkpointed };
+        let open = |snapshots: &mut _| opener.open(snapshots).map_err(StartError::from);
         let resume = |log: &mut OpenedLog<D>| {
             // Only committed blocks are applied.
             resumed = checkpoint.filter(|(block, _)| log.recovered.committed(*block)).map(|(_, state)| state);
@@ -202,8 +203,9 @@ impl<D: Disk> Engine<D> {
         let mut engine = Engine {
             snapshots,
             divergence,
-            scrubber: Scrubber::new(now, options.scrub_pause, &log),
+            scrubber: Scrubber::new(now, options.scrub_pause, &mut log),
             indexer: Indexer::new(&files, &log),
+            block_repair: BlockRepair::default(),
             recovery: LogRecovery::new(is_recovering),
             model,
             boot_report,
@@ -270,81 +272,4 @@ fn check_segment_size(options: &EngineOptions) -> Result<(), StartError> {
         return Err(StartError::SegmentBytes { segment: options.wal.segment_bytes, batch, block, least });
     }
     Ok(())
-}
-
-/// The result of [`open_log`].
-struct OpenedLog<D: Disk> {
-    log: Log<D>,
-    recovered: Recovered,
-    peer_records: PeerRecords,
-    /// Whether the data directory holds a recovery target, from this start or from an earlier one.
-    is_recovering: bool,
-    damage: Vec<Damage>,
-}
-
-/// Opens the log and retries until it fits the snapshots. Each failed attempt either truncates the log at the damage or
-/// drops the newest snapshot.
-fn open_log<D: Disk>(
-    disk: &Arc<D>,
-    identity: &Identity,
-    genesis: &Genesis,
-    options: lockstep_wal::Options,
-    is_fenced: bool,
-    checkpoint: Option<BlockRef>,
-    snapshots: &mut Snapshots,
-) -> Result<OpenedLog<D>, StartError> {
-    let (dir, replica) = (&**disk, identity.replica);
-    let id = wal_id(genesis, replica);
-    let mut target = RecoveryTarget::load(dir).map_err(LogError::from)?;
-    let mut damage = small_file_damage(dir, identity, is_fenced, target.is_some());
-    let mut repair = |error: LogError, target| {
-        damage.extend(error.damage());
-        recovery::begin_recovery(dir, &id, genesis.fault_model, error, target)
-    };
-
-    if target.is_none() {
-        RecoveryTarget::clear_quarantine(dir).map_err(LogError::from)?;
-    }
-    // An interrupted repair may have quarantined the whole log. In any other case a missing log is damage.
-    let must_exist = identity.has_log && !target.as_ref().is_some_and(RecoveryTarget::is_truncating);
-    if must_exist && !lockstep_wal::log_exists(dir, &id).map_err(LogError::from)? {
-        target = Some(repair(LogError::Gone { replica }, target)?);
-    }
-    if let Some(target) = &target {
-        target.resume_truncation(dir, &id)?;
-    }
-
-    // Indexes serve only a start that meets no problem, so every repair has seen the whole log.
-    let mut checkpoint = checkpoint.filter(|_| target.is_none());
-    let (log, recovered, peer_records) = loop {
-        let bases = snapshots.log_bases(checkpoint.map(|block| block.height));
-        match Log::open(Arc::clone(disk), genesis, replica, options, bases, target.as_ref()) {
-            Ok(opened) if opened.0.unread_segments().is_empty() => break opened,
-            Ok(opened) if checkpoint.is_some_and(|block| opened.1.chain().holds(block)) => break opened,
-            Ok(_) => checkpoint = None,
-            Err(_) if checkpoint.is_some() => checkpoint = None,
-            Err(LogError::SnapshotNotInLog { .. }) => snapshots.drop_newest(target.is_some()),
-            Err(error) => target = Some(repair(error, target)?),
-        }
-    };
-
-    let is_recovering = target.is_some();
-    match target {
-        Some(target) => target.finish_truncation(dir).map_err(LogError::from)?,
-        // Truncating a damaged tail also removes metadata, so metadata corruption counts only outside of recovery.
-        None => damage.extend(log.harmless_damage()),
-    }
-    Ok(OpenedLog { log, recovered, peer_records, is_recovering, damage })
-}
-
-/// Returns the damage to the small files that are stored twice. This must run before startup rewrites any of them.
-fn small_file_damage(disk: &impl Disk, identity: &Identity, is_fenced: bool, is_recovering: bool) -> Vec<Damage> {
-    let mut damage = identity.damage.clone();
-    if identity.has_log {
-        damage.extend(sealed::damage(disk, reservation::FILE));
-    }
-    for file in is_fenced.then_some(fence::FILE).into_iter().chain(is_recovering.then_some(recovery::FILE)) {
-        damage.extend(sealed::damage_of_transient(disk, file));
-    }
-    damage
 }

@@ -134,8 +134,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Continues without a state, as after a start without a readable snapshot. The replica then fetches the chunks that
-    /// are damaged, if any, and replays its log.
+    /// Continues without a state, as after a start without a readable snapshot. The replica then fetches the chunks
+    /// that are damaged, if any, and replays its log.
     pub(super) fn give_up_state(&mut self, now: Moment, cause: &SnapshotError) {
         self.execution.replace(now, self.snapshots.spec().initial_state());
         let action = self.divergence.on_state_lost(now, self.model.log_base(), cause.to_string());

@@ -19,12 +19,13 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use lockstep_machine::{Checkpoint, Compacted, Compaction, Executor, Replacement, try_reading};
-use lockstep_types::{Digest, Slot};
+use lockstep_types::{Block, Digest, Slot};
 use lockstep_wal::{Disk, WalId};
 use thiserror::Error;
 
 use crate::divergence::DisputeNote;
 use crate::fence::{self, Fence};
+use crate::log::copies::{self, BlockCopy, BlockId};
 use crate::log::index::{self, Indexing};
 use crate::log::recovery::RecoveryTarget;
 use crate::log::reservation::{self, Rounds};
@@ -40,7 +41,7 @@ use crate::spill::checkpoint;
 
 pub use crate::spill::checkpoint::CheckpointWrite;
 pub use repair::{ChunkRepair, RepairOutcome};
-pub use scrub::{Check, CheckFailure, CheckTarget, Checked};
+pub use scrub::{BlockCheck, Check, CheckFailure, CheckTarget, Checked};
 pub use sweep::{Retained, Sweep, Swept};
 pub use write::SnapshotWrite;
 
@@ -97,6 +98,21 @@ pub enum Job {
     },
     /// Performs one step of repairing damaged chunks.
     Repair(Box<ChunkRepair>),
+    /// Writes a peer's copy in the place of a damaged chunk.
+    ReplaceChunk {
+        /// The verified digest.
+        digest: Digest,
+        /// The chunk.
+        bytes: Bytes,
+        /// The bytes that must stay free on the disk.
+        reserve: u64,
+    },
+    /// Reads some of the blocks of a damaged segment, to find those that are lost.
+    CheckBlocks(BlockCheck),
+    /// Writes a peer's copy of a lost block.
+    StoreBlock(Box<BlockCopy>),
+    /// Removes the copies of these blocks.
+    RemoveBlockCopies(Vec<BlockId>),
     /// Performs one step of removing unused snapshot files.
     Sweep(Sweep),
     /// Writes the fence file, or removes it if `None`.
@@ -169,6 +185,12 @@ pub enum JobDone {
     Repairing(Box<ChunkRepair>),
     /// A repair has ended.
     Repaired(RepairOutcome),
+    /// The result of writing a peer's copy of this chunk.
+    ChunkReplaced(Digest, Result<(), SnapshotError>),
+    /// The lost blocks that a step has found, and the remaining steps.
+    BlocksChecked(Vec<BlockId>, Option<BlockCheck>),
+    /// The result of writing a peer's copy of this block.
+    BlockStored(Block, Result<(), FileError>),
     /// The result of a sweep step.
     Swept(Swept),
     /// The result of writing or removing the fence file.
@@ -235,6 +257,18 @@ impl Job {
             Job::Check(id, check) => JobDone::Checked(check.target(), check.run(disk, &id)),
             Job::Verify { chunks, rest } => JobDone::Verified { damaged: verify(disk, &chunks), rest },
             Job::Repair(repair) => repair.step(disk),
+            Job::ReplaceChunk { digest, bytes, reserve } => {
+                JobDone::ChunkReplaced(digest, write_chunks(disk, &[(digest, bytes)], reserve))
+            }
+            Job::CheckBlocks(check) => check.step(disk),
+            Job::StoreBlock(copy) => {
+                let stored = copy.store(disk).map_err(failed_to("write", "the copy of a lost block"));
+                JobDone::BlockStored(copy.block, stored)
+            }
+            Job::RemoveBlockCopies(blocks) => {
+                copies::remove(disk, &blocks);
+                JobDone::Discarded
+            }
             Job::Sweep(sweep) => JobDone::Swept(sweep.run(disk)),
             Job::UpdateFence(Some(fence)) => {
                 JobDone::FenceUpdated(fence.store(disk).map_err(failed_to("write", fence::FILE)))

@@ -3,16 +3,20 @@
 use lockstep_types::{Digest, Height};
 use lockstep_wal::{Disk, OpenError, SegmentCheck, WalId};
 
+use super::JobDone;
 use crate::damage::Damage;
+use crate::log::BlockPlaces;
 use crate::snapshot_files::{SnapshotError, read_chunk_uncached, write_file};
 
 /// The bytes of a segment that one job reads. The limit bounds the delay for other disk work.
 const SEGMENT_BYTES_PER_JOB: u64 = 1 << 20;
+/// The least that the read of a block costs.
+const MIN_READ_BYTES: u64 = 4096;
 
 /// A file that the scrubber checks. A pass visits the files in the order of this type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CheckTarget {
-    /// A full log segment.
+    /// A log segment.
     Segment(u64),
     /// The manifest of the snapshot at this height.
     Manifest(Height),
@@ -23,10 +27,12 @@ pub enum CheckTarget {
 /// One scrubbing step.
 #[derive(Debug)]
 pub enum Check {
-    /// Verifies the next part of a full log segment.
+    /// Verifies the next part of a log segment.
     Segment {
         /// The segment's number.
         segment: u64,
+        /// If it is still being written, the offset up to which it is durable.
+        durable_end: Option<u64>,
         /// The progress of earlier steps. `None` starts at the beginning.
         progress: Option<Box<SegmentCheck>>,
     },
@@ -74,13 +80,16 @@ impl Check {
 
     pub(super) fn run(self, disk: &impl Disk, id: &WalId) -> Result<Checked, CheckFailure> {
         match self {
-            Check::Segment { segment, progress } => check_segment(disk, id, segment, progress).map_err(|error| {
-                let why = match error {
-                    OpenError::Corrupt { offset, fault, .. } => format!("at byte {offset}: {fault}"),
-                    error => error.to_string(),
-                };
-                CheckFailure::Segment(segment, why)
-            }),
+            Check::Segment { segment, durable_end, progress } => {
+                let begin = || SegmentCheck::begin_until(disk, id, segment, durable_end).map(Box::new);
+                let checked = progress.map_or_else(begin, Ok).and_then(|check| check_segment(disk, id, check));
+                checked.map_err(|error| match error {
+                    OpenError::Corrupt { offset, fault, .. } => {
+                        CheckFailure::Segment(segment, format!("at byte {offset}: {fault}"))
+                    }
+                    error => CheckFailure::Segment(segment, error.to_string()),
+                })
+            }
             Check::Manifest { file, expected, .. } => {
                 check_manifest(disk, &file, &expected).map_err(CheckFailure::Snapshot)
             }
@@ -92,13 +101,7 @@ impl Check {
     }
 }
 
-fn check_segment(
-    disk: &impl Disk,
-    id: &WalId,
-    segment: u64,
-    progress: Option<Box<SegmentCheck>>,
-) -> Result<Checked, OpenError> {
-    let mut check = progress.map_or_else(|| SegmentCheck::begin(disk, id, segment).map(Box::new), Ok)?;
+fn check_segment(disk: &impl Disk, id: &WalId, mut check: Box<SegmentCheck>) -> Result<Checked, OpenError> {
     let before = check.bytes();
     let is_complete = check.advance(disk, id, SEGMENT_BYTES_PER_JOB, &mut drop)?;
     Ok(Checked { bytes: check.bytes() - before, progress: (!is_complete).then_some(check), repaired: None })
@@ -115,4 +118,31 @@ fn check_manifest(disk: &impl Disk, file: &str, expected: &[u8]) -> Result<Check
         write_file(disk, file, expected)?;
     }
     Ok(Checked { bytes: expected.len() as u64, progress: None, repaired: damage })
+}
+
+/// The blocks of a damaged segment that have not been read yet.
+#[derive(Debug)]
+pub struct BlockCheck {
+    id: WalId,
+    blocks: Vec<BlockPlaces>,
+}
+
+impl BlockCheck {
+    pub(crate) fn new(id: WalId, blocks: Vec<BlockPlaces>) -> Self {
+        BlockCheck { id, blocks }
+    }
+
+    pub(super) fn step(mut self, disk: &impl Disk) -> JobDone {
+        let mut lost = Vec::new();
+        let mut bytes = 0;
+        while bytes < SEGMENT_BYTES_PER_JOB
+            && let Some(block) = self.blocks.pop()
+        {
+            bytes += block.bytes().max(MIN_READ_BYTES);
+            if block.read(disk, &self.id).is_none() {
+                lost.push(block.id);
+            }
+        }
+        JobDone::BlocksChecked(lost, (!self.blocks.is_empty()).then_some(self))
+    }
 }

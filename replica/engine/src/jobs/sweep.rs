@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use lockstep_machine::{FileId, Volume};
-use lockstep_types::Digest;
+use lockstep_types::{Digest, SnapshotRef};
 use lockstep_wal::Disk;
 
 use crate::snapshot_files::manifest::{
     Manifest, Snapshot, chunk_digest, height_of, is_base_manifest, is_manifest, is_snapshot_file,
 };
-use crate::snapshot_files::{SnapshotError, inventory, with_context};
+use crate::snapshot_files::{SnapshotError, agreed, inventory, with_context};
 
 /// The maximum number of chunks that one job removes.
 const CHUNKS_PER_JOB: usize = 64;
@@ -32,6 +32,8 @@ pub enum Sweep {
 pub struct Retained {
     /// The lines of the inventory, which include the names of the manifest files.
     pub manifests: BTreeSet<String>,
+    /// The list of agreed snapshots, if its file is outdated. An agreement usually causes a sweep anyway.
+    pub agreements: Option<BTreeSet<SnapshotRef>>,
     /// The snapshots whose chunks are kept.
     pub snapshots: Vec<Arc<Snapshot>>,
     /// The snapshot that is being fetched. Its chunks are kept.
@@ -82,7 +84,10 @@ impl Sweep {
 }
 
 fn scan(disk: &impl Disk, retained: Retained) -> Result<Swept, SnapshotError> {
-    let Retained { manifests, snapshots, fetching, witness, mut loose, keep_loose, volume } = retained;
+    let Retained { manifests, agreements, snapshots, fetching, witness, mut loose, keep_loose, volume } = retained;
+    if let Some(agreements) = agreements {
+        agreed::store(disk, &agreements);
+    }
     let fetching: BTreeSet<Digest> =
         fetching.iter().flat_map(|manifest| &manifest.chunks).map(|chunk| chunk.digest).collect();
     loose.retain(|chunk| keep_loose || fetching.contains(chunk) || witness == Some(*chunk));
@@ -139,6 +144,7 @@ mod tests {
             disk.replace(&file, b"bytes").unwrap();
         }
         let keep = Retained {
+            agreements: None,
             manifests: BTreeSet::from([kept.manifest.file()]),
             snapshots: vec![Arc::clone(&kept)],
             fetching: Some(Arc::new(fetched)),

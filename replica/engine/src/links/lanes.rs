@@ -189,6 +189,7 @@ fn traffic(message: &PeerMessage) -> Traffic {
         | PeerMessage::Probe(_) => Traffic::Urgent,
         PeerMessage::PeerRecords(_)
         | PeerMessage::Snapshots { .. }
+        | PeerMessage::Offer { .. }
         | PeerMessage::Digests { .. }
         | PeerMessage::FetchWrites { .. } => Traffic::Other,
     }

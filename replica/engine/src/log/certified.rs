@@ -127,6 +127,16 @@ impl Certified {
         if self.checkpoint <= durable { pending.take() } else { Some(pending.as_ref()?.keeping(unneeded_below?)) }
     }
 
+    /// Adds the commit record of a restored block. The crash model has none.
+    pub fn add_restored(&mut self, commit: Option<Location>) {
+        self.commits.extend(commit.map(Some));
+    }
+
+    /// Returns the location of the commit record of the block at this index of the log.
+    pub fn commit_at(&self, index: usize) -> Option<Location> {
+        self.commits.get(index).copied().flatten()
+    }
+
     /// Drops the entries of the lowest `blocks` blocks, of which the highest is at `last`.
     pub fn compact(&mut self, blocks: usize, last: Option<Location>) {
         self.compacted_in = last.map(|location| location.segment());
@@ -199,7 +209,13 @@ impl<D: Disk> Log<D> {
             return Ok(certificate.clone());
         }
         let location = self.certified.commits[self.index(height)].expect("a durable commit record has a location");
-        let commit = read_commit(self.reader.read(location)?);
-        commit.map(|(_, certificate)| certificate).map_err(|source| ReadError::Block { height, source })
+        let commit = match self.reader.read(location) {
+            Ok(payload) => read_commit(payload).map(|(_, certificate)| certificate),
+            Err(error) => {
+                let copy = self.read_copy(height, error.into())?;
+                copy.certificate.ok_or(DecodeError::OutOfRange { what: "certificate in the copy of a block" })
+            }
+        };
+        commit.map_err(|source| ReadError::Block { height, source })
     }
 }

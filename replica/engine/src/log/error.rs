@@ -97,4 +97,7 @@ pub enum ReadError {
         /// The decoding error.
         source: DecodeError,
     },
+    /// The file that stands in for a damaged record could not be read.
+    #[error("the log has a {0}; the replica stops; restart it so that it fetches the block from the other replicas")]
+    Copy(Damage),
 }

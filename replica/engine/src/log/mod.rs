@@ -33,18 +33,23 @@
 //! [`Log::open`] replays the WAL against every possible base and picks the lowest one from which the blocks form an
 //! unbroken chain to the end of the log. An [`index`] can stand in for an old segment.
 //!
-//! The WAL discards a torn tail by itself. If it finds corruption, the engine
-//! truncates the log and fetches the lost blocks from its peers. The [`recovery`] module explains how that stays safe,
-//! and [`reservation`] covers the case in which the latest metadata is lost too. See
-//! `docs/internals/protocol.md#storage`.
+//! The WAL discards a torn tail by itself. If it finds corruption, the engine opens a [`DamagedLog`], which keeps every
+//! intact block, and fetches only the lost ones from its peers. They are stored as [`copies`]. The [`recovery`] module
+//! explains how the replica stays safe meanwhile, and [`reservation`] covers the case in which the latest metadata is
+//! lost too. See `docs/internals/protocol.md#storage`.
 
 mod base;
 mod certified;
+pub mod copies;
+mod damaged;
+mod detached;
 mod error;
 pub mod index;
 mod metadata;
+mod open;
 mod records;
 pub mod recovery;
+mod repair;
 mod replay;
 pub mod reservation;
 mod tail;
@@ -53,23 +58,23 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use lockstep_consensus::{HardState, Moment, Record, RecordSeq, Recovered};
-use lockstep_types::{Block, BlockRef, DecodeError, Genesis, Height, ReplicaId};
-use lockstep_wal::{
-    BatchSeq, Compaction, Disk, Location, MetadataCorruption, Options, Prepared, Reader, TornTail, Wal, WalId,
-};
+use lockstep_consensus::{Moment, Record, RecordSeq};
+use lockstep_types::{Block, Genesis, Height, ReplicaId};
+use lockstep_wal::{BatchSeq, Compaction, Disk, Location, MetadataCorruption, Prepared, Reader, TornTail, Wal, WalId};
 
 use crate::damage::Damage;
 use crate::rollback::{PeerRecords, Watermark};
-use base::Candidate;
 pub use base::{BaseKind, Bases};
 use certified::Certified;
+use copies::Copies;
+pub use damaged::{DamagedLog, Linked};
+use detached::Detached;
+pub(crate) use detached::RepairStep;
 pub use error::{LogError, ReadError};
 use metadata::BatchMetadata;
 use records::{Queued, commands, record_round};
 pub(crate) use records::{encode_reference, read_reference};
-use recovery::RecoveryTarget;
-use replay::{Found, Replay};
+pub use repair::BlockPlaces;
 use reservation::{RoundReserver, Rounds};
 
 /// The maximum size of the records in one batch. A single record may exceed it.
@@ -83,6 +88,7 @@ pub(crate) fn wal_id(genesis: &Genesis, replica: ReplicaId) -> WalId {
 /// The log of one replica.
 pub struct Log<D: Disk> {
     id: WalId,
+    disk: Arc<D>,
     wal: Wal<D>,
     segment_bytes: u64,
     reader: Reader<D>,
@@ -97,12 +103,18 @@ pub struct Log<D: Disk> {
     /// The segments whose indexes were read in their place when the log was opened, and the damage to other indexes.
     unread: BTreeSet<u64>,
     damaged_indexes: Vec<Damage>,
-    /// The location of the block at height `base + 1 + i`, at index `i`. `None` while the block is queued.
+    /// The segments in which the start has found damage, until the scrubber takes them.
+    damaged_segments: BTreeMap<u64, String>,
+    /// The location of the block at height `base + 1 + i`, at index `i`. `None` while the block is queued. After a
+    /// repair, a block can lie in a later segment than its child.
     locations: VecDeque<Option<Location>>,
     /// The blocks held in memory, with their record numbers: those that are queued, being synced or about to be
     /// applied.
     bodies: BTreeMap<Height, (RecordSeq, Block)>,
     certified: Certified,
+    copies: Copies,
+    /// The blocks that damage has cut off from the chain. Their segments are not compacted.
+    detached: Detached,
     /// The records that wait for the next batch.
     queue: Vec<(RecordSeq, Queued)>,
     queued_bytes: usize,
@@ -112,6 +124,8 @@ pub struct Log<D: Disk> {
     /// The number of client commands in the batch being synced.
     syncing_commands: usize,
     durable: RecordSeq,
+    /// The segment and the offset at which the last durable batch ends.
+    durable_end: (u64, u64),
     /// The compaction that has not been handed to the writer yet.
     compaction: Option<Compaction>,
     /// The latest base record. Until it is durable, a restart needs the segments before it.
@@ -140,124 +154,6 @@ struct Replaced {
 }
 
 impl<D: Disk> Log<D> {
-    /// Opens and replays the log. Returns it with the recovered consensus state and the stored rollback detection
-    /// state.
-    ///
-    /// The lowest base from which the log has no gap is chosen, so that the replica can serve as many blocks as
-    /// possible. The resulting chain must contain the block of the newest snapshot. `target` is the recovery target, if
-    /// the replica is recovering from a corrupt log.
-    ///
-    /// If the chain is complete but does not contain the newest snapshot, the replica stopped while installing that
-    /// snapshot. It has not reported the snapshot to anyone, because such messages wait for the [`Record::Base`], and
-    /// once that record is durable the log ends at or above the snapshot, on its chain. The end of the log therefore
-    /// counts as the replica's position, however far ahead the snapshot is. Rollback detection compares that position
-    /// with what the peers have seen (counterexample "restored-volume").
-    ///
-    /// # Errors
-    /// Fails if the log is corrupt, has a gap, belongs to another replica or service, or was written by a newer
-    /// release. Returns [`LogError::SnapshotNotInLog`] after an interrupted snapshot installation.
-    pub fn open(
-        disk: Arc<D>,
-        genesis: &Genesis,
-        replica: ReplicaId,
-        options: Options,
-        Bases { chains, newest: committed, executed }: Bases,
-        target: Option<&RecoveryTarget>,
-    ) -> Result<(Self, Recovered, PeerRecords), LogError> {
-        let id = wal_id(genesis, replica);
-        let found = Found { candidates: chains.into_iter().map(Candidate::new).collect(), ..Found::default() };
-        let tail = target.and_then(|target| target.tail(&*disk));
-        let mut replay = Replay { disk: &*disk, genesis, executed, found };
-        let (wal, recovery) = Wal::open_with(Arc::clone(&disk), id, options, &mut replay)?;
-        let Found { candidates, mut certified, records: count, error, unread, damaged_indexes } = replay.found;
-        if let Some(error) = error {
-            return Err(error);
-        }
-        let undecodable = |error: DecodeError| LogError::Record { record: count, reason: error.to_string() };
-        let (mut metadata, mut rollback_state) =
-            recovery.metadata.map_or(Ok(Default::default()), BatchMetadata::decode).map_err(undecodable)?;
-        let saved = target.map(RecoveryTarget::metadata).transpose().map_err(undecodable)?;
-        let mut covered_at_open = true;
-        // The hard state from before the truncation still binds the replica, so merge it in.
-        let target = saved.map(|(saved, saved_rollback_state)| {
-            covered_at_open = metadata.covers(saved);
-            if !metadata.watermark().covers(saved.watermark()) && saved_rollback_state != PeerRecords::default() {
-                rollback_state = saved_rollback_state;
-            }
-            metadata.merge(saved);
-            saved.watermark()
-        });
-        let prefix_missing = recovery.first_segment > 1;
-        let mut gap = None;
-        let chosen = candidates.into_iter().find(|candidate| {
-            let base = candidate.recovered.chain().base();
-            if base == BlockRef::GENESIS && prefix_missing {
-                return false;
-            }
-            let missing = candidate.missing_block(metadata.head);
-            gap = missing.map(|head| (base, head)).or(gap);
-            missing.is_none()
-        });
-        let Some(Candidate { mut recovered, locations, commits, installed }) = chosen else {
-            return Err(match gap {
-                Some((base, head)) => LogError::Gap { head, base },
-                None => LogError::MissingPrefix { file: lockstep_wal::segment_file(recovery.first_segment) },
-            });
-        };
-        if !recovered.committed(committed) {
-            return Err(LogError::SnapshotNotInLog { snapshot: committed });
-        }
-        let base = recovered.chain().base();
-        let head_on_chain = metadata.head.is_some_and(|head| recovered.chain().holds(head));
-        let base_kind = match base {
-            BlockRef::GENESIS => BaseKind::Genesis,
-            _ if installed || head_on_chain => BaseKind::Logged,
-            // The log ends below this snapshot and every lower base is gone, so later starts must use this base too.
-            _ => {
-                metadata.set_head(base);
-                BaseKind::Unreferenced
-            }
-        };
-        certified.finish_replay(commits, target, tail).map_err(undecodable)?;
-        let target = target.filter(|_| !lockstep_types::planted!("votes-across-damage"));
-        if let Some(target) = target {
-            recovered.set_recovery_target(target.rank);
-        }
-        for hard_state in metadata.timeout.map(HardState::Timeout).into_iter().chain(metadata.lead.map(HardState::Lead))
-        {
-            recovered.hard_state(hard_state);
-        }
-        let log = Log {
-            id,
-            reader: wal.reader(),
-            wal,
-            segment_bytes: options.segment_bytes,
-            base: base.height,
-            base_kind,
-            torn: recovery.torn_tail,
-            repaired: recovery.repaired,
-            unread,
-            damaged_indexes,
-            locations,
-            bodies: BTreeMap::new(),
-            certified,
-            queue: Vec::new(),
-            queued_bytes: 0,
-            syncing: None,
-            durable_watermark: metadata.watermark(),
-            syncing_commands: 0,
-            durable: RecordSeq::ZERO,
-            compaction: None,
-            base_record: RecordSeq::ZERO,
-            replaced: None,
-            metadata,
-            covered_at_open,
-            queued: RecordSeq::ZERO,
-            reserver: RoundReserver::new(metadata.round()),
-        };
-        Ok((log, recovered, rollback_state))
-    }
-
     /// Returns the torn tail that was discarded when the log was opened.
     pub fn torn_tail(&self) -> Option<TornTail> {
         self.torn
@@ -268,8 +164,8 @@ impl<D: Disk> Log<D> {
         &self.unread
     }
 
-    /// Returns the damage that has cost no record when the log was opened: one report for each segment in which metadata
-    /// corruption was repaired, and for each damaged index.
+    /// Returns the damage that has cost no record when the log was opened: one report for each segment in which
+    /// metadata corruption was repaired, and for each damaged index.
     pub(crate) fn harmless_damage(&self) -> impl Iterator<Item = Damage> {
         let repaired = self.repaired.chunk_by(|one, next| one.segment == next.segment).map(|of_segment| {
             let MetadataCorruption { segment, offset } = of_segment[0];
@@ -307,18 +203,24 @@ impl<D: Disk> Log<D> {
         self.reserver.observe(record_round(&record));
         match &record {
             Record::Block(block) => {
-                let index = self.index(block.height());
-                assert!(index <= self.locations.len(), "block {block} leaves a gap above {}", self.locations.len());
-                self.keep_replaced(index, seq);
-                self.locations.truncate(index);
+                self.truncate(block.height(), seq);
                 self.locations.push_back(None);
-                self.bodies.split_off(&block.height());
                 self.bodies.insert(block.height(), (seq, block.clone()));
             }
             Record::Base(_) => self.base_record = seq,
             Record::HardState(_) => {}
         }
         self.enqueue(seq, Queued::Record(record));
+    }
+
+    /// Drops the blocks from `height` on, which the record `by` replaces.
+    fn truncate(&mut self, height: Height, by: RecordSeq) {
+        let index = self.index(height);
+        assert!(index <= self.locations.len(), "block {height} leaves a gap above {}", self.locations.len());
+        self.keep_replaced(index, by);
+        self.locations.truncate(index);
+        self.bodies.split_off(&height);
+        self.copies.detach_from(height);
     }
 
     fn enqueue(&mut self, seq: RecordSeq, record: Queued) {
@@ -412,6 +314,7 @@ impl<D: Disk> Log<D> {
         let (seq, last, watermark) = self.syncing.take().expect("a batch is being synced");
         assert!(seq == batch, "batch {batch} was written, {seq} is being synced");
         self.durable = last;
+        self.durable_end = self.wal.end();
         self.durable_watermark = watermark;
         self.release_replaced();
         self.certified.on_durable(last);
@@ -458,8 +361,10 @@ impl<D: Disk> Log<D> {
         }
         let location = self.locations.get(self.index(height)).copied().flatten();
         let location = location.expect("a block that is not in memory has a location on disk");
-        let bytes = self.reader.read(location)?;
-        Block::decode(bytes).map_err(|source| ReadError::Block { height, source })
+        match self.reader.read(location) {
+            Ok(bytes) => Block::decode(bytes).map_err(|source| ReadError::Block { height, source }),
+            Err(error) => self.read_copy(height, error.into()).map(|copy| copy.block),
+        }
     }
 
     /// Returns the index in `locations` of a height above the base.
@@ -484,6 +389,7 @@ impl<D: Disk> Log<D> {
         self.certified.compact(self.locations.len(), None);
         self.locations.clear();
         self.bodies.clear();
+        self.copies.detach_from(Height::ZERO);
         self.base = height;
         self.schedule_compaction();
     }
@@ -511,14 +417,14 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Selects the segments below the first remaining block for compaction. Hard state records in them are not needed,
+    /// Selects the segments below all remaining blocks for compaction. Hard state records in them are not needed,
     /// because every batch repeats the hard state.
     fn schedule_compaction(&mut self) {
-        let mut first = match self.locations.front() {
-            Some(Some(location)) => location.segment(),
-            // No remaining block has been written yet.
-            Some(None) | None => u64::MAX,
-        };
+        let base = self.base;
+        self.detached.retain(|id| id.height > base);
+        let segments = self.locations.iter().flatten().map(Location::segment);
+        // There is none if no remaining block has been written yet.
+        let mut first = segments.chain(self.detached.first_segment()).min().unwrap_or(u64::MAX);
         if let Some(replaced) = self.replaced.as_mut().filter(|replaced| replaced.segment < first) {
             (first, replaced.delays_compaction) = (replaced.segment, true);
         }
@@ -527,9 +433,10 @@ impl<D: Disk> Log<D> {
 
     /// Protects the blocks from `index` on until the record that replaces them is durable.
     fn keep_replaced(&mut self, index: usize, by: RecordSeq) {
-        let Some(location) = self.locations.get(index) else { return };
         // A block that is replaced while it is queued is still written.
-        let segment = location.map_or(self.wal.active_segment(), |location| location.segment());
+        let active = self.wal.active_segment();
+        let segments = self.locations.range(index..).map(|location| location.map_or(active, |known| known.segment()));
+        let Some(segment) = segments.min() else { return };
         let replaced = self.replaced.get_or_insert(Replaced { segment, by, delays_compaction: false });
         (replaced.segment, replaced.by) = (replaced.segment.min(segment), by);
     }
@@ -547,6 +454,11 @@ impl<D: Disk> Log<D> {
     pub fn full_segments(&self) -> Range<u64> {
         let in_flight = u64::from(self.syncing.is_some());
         self.wal.first_segment()..self.wal.active_segment() - in_flight
+    }
+
+    /// Returns the segment and the offset at which the last durable batch ends. All lower segments are sealed.
+    pub fn durable_end(&self) -> (u64, u64) {
+        self.durable_end
     }
 
     /// Returns the segment of the block at `height`, which must be above the base. Returns `None` if the block is not
@@ -567,7 +479,7 @@ impl<D: Disk> Log<D> {
         let first = self.locations.front().copied().flatten();
         let last = self.locations.iter().rev().find_map(|location| *location);
         match (first, last) {
-            (Some(first), Some(last)) => (last.segment() - first.segment() + 1) * self.segment_bytes,
+            (Some(first), Some(last)) => (last.segment().abs_diff(first.segment()) + 1) * self.segment_bytes,
             (Some(_) | None, _) => 0,
         }
     }

@@ -1,31 +1,31 @@
-//! Log recovery: how a replica with a corrupt log rejoins safely. See `docs/internals/protocol.md#log-recovery`.
+//! Log recovery: how a replica that has lost blocks rejoins safely. See `docs/internals/protocol.md#log-recovery`.
 //!
-//! A replica cannot simply truncate its log at the damage and carry on. It may have acknowledged the lost blocks as
-//! part of a commit quorum. If it then voted with its shorter log, a leader could be elected without a committed block
-//! (counterexample "corrupt-tail", counterexample "vote-after-log-loss"). Recovery therefore has four steps:
+//! A replica cannot simply carry on with the chain below the damage. It may have acknowledged the lost blocks as part
+//! of a commit quorum. If it then voted with its shorter chain, a leader could be elected without a committed block
+//! (counterexample "corrupt-tail", counterexample "vote-after-log-loss"). Recovery therefore has three steps:
 //!
 //! 1. The replica saves the metadata of its last batch in the file `owed`. This is the *recovery target*: the hard
-//!    state and the highest rank that the log ever held. If both copies of that metadata are lost, the round
-//!    reservation ([`Rounds`]) supplies an upper bound instead.
-//! 2. It truncates the log at the damage. The dropped segments are quarantined.
-//! 3. It starts with the saved hard state and catches up like any lagging follower. Until its log reaches the target
-//!    rank, it does not vote ([`Recovered::set_recovery_target`](lockstep_consensus::Recovered::owes)). A view change
-//!    that needs its vote waits until it has the blocks again.
-//! 4. Once the log has reached the target and a batch repeats the hard state, the replica removes the quarantined
-//!    segments and the file.
+//!    state, and the head that the log had.
+//! 2. It starts with that hard state, and [fetches the lost blocks](crate::block_repair). Meanwhile it also catches up
+//!    like any lagging follower. Until its chain reaches the target's rank, it does not vote
+//!    ([`Recovered::set_recovery_target`](lockstep_consensus::Recovered::set_recovery_target)).
+//! 3. Once the log has reached the target and a batch repeats the hard state, the replica removes the file.
 //!
-//! A crash at any step is safe, because the file also records a truncation in progress.
+//! If the *end* of the log is lost, so are both copies of that metadata. The round reservation ([`Rounds`]) then
+//! supplies an upper bound for the target, and the replica truncates the log after its last valid batch. The dropped
+//! segments are quarantined until step 3. A crash at any point is safe, because the file also records a truncation in
+//! progress.
 //!
 //! Recovery starts only if the other voters formed a quorum without this replica when it wrote its last batch.
-//! Otherwise the log may be the only copy of committed blocks, so the replica leaves it untouched and stops.
+//! Otherwise no peer may have the lost blocks, so the replica keeps its data and stops.
 
 use std::io;
 
 use bytes::Bytes;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::limits::FORMAT_VERSION;
-use lockstep_types::{DecodeError, FaultModel};
-use lockstep_wal::{Disk, OpenError, WalId, last_metadata, remove_quarantined, truncate_at};
+use lockstep_types::{BlockRef, DecodeError};
+use lockstep_wal::{Disk, OpenError, WalId, remove_quarantined, truncate_at};
 use thiserror::Error;
 
 use super::LogError;
@@ -67,13 +67,42 @@ pub enum RecoveryError {
 /// The recovery target, as stored in [`FILE`].
 #[derive(Clone, Debug)]
 pub struct RecoveryTarget {
-    /// The encoded metadata of the corrupt log's last batch.
+    /// The encoded metadata of the damaged log's last batch, or a bound for it.
     metadata: Bytes,
     /// The segment and offset of the truncation in progress. `None` once the truncated log has been opened.
     truncation: Option<(u64, u64)>,
 }
 
+/// What a damaged log has left of a Byzantine voter's latest ballots.
+pub(super) enum Ballots {
+    /// The service has the crash model.
+    None,
+    Intact(Tail),
+    Lost,
+}
+
 impl RecoveryTarget {
+    /// Stores a new target for a log whose end is intact. It replaces any earlier one.
+    pub(super) fn begin(disk: &impl Disk, metadata: Bytes, ballots: &Ballots) -> Result<Self, RecoveryError> {
+        remove_ballots(disk)?;
+        if let Ballots::Intact(tail) = ballots {
+            let saved = tail.save(disk, &metadata);
+            saved.map_err(|source| RecoveryError::Disk { action: "write", file: tail::FILE, source })?;
+        }
+        let target = RecoveryTarget { metadata, truncation: None };
+        target.store(disk)?;
+        Ok(target)
+    }
+
+    /// Keeps this target for a log that may have been damaged again.
+    pub(super) fn continue_with(self, disk: &impl Disk, ballots: &Ballots) -> Result<Self, RecoveryError> {
+        // The voter may have signed more ballots since it saved them.
+        if matches!(ballots, Ballots::Lost) {
+            remove_ballots(disk)?;
+        }
+        Ok(self)
+    }
+
     /// Loads the recovery target. Returns `None` if the replica is not recovering.
     ///
     /// # Errors
@@ -121,7 +150,12 @@ impl RecoveryTarget {
         BatchMetadata::decode(self.metadata.clone())
     }
 
-    /// Loads the ballots that were saved before the truncation, in the Byzantine model.
+    /// Returns whether the target is the head that the log had, and not only a bound on what it may have held.
+    pub(crate) fn names_head(&self) -> bool {
+        self.metadata().is_ok_and(|(saved, _)| saved.head.unwrap_or(BlockRef::GENESIS).rank() == saved.highest)
+    }
+
+    /// Loads the ballots that were saved with the target, in the Byzantine model.
     pub(super) fn tail(&self, disk: &impl Disk) -> Option<Tail> {
         Tail::load(disk, &self.metadata)
     }
@@ -173,62 +207,49 @@ impl RecoveryTarget {
     }
 }
 
-/// Starts recovery from `error`, the reason why the log did not open: saves the recovery target, then truncates the log
-/// at the damage. `existing` is the target of a recovery that is already in progress.
+fn remove_ballots(disk: &impl Disk) -> Result<(), RecoveryError> {
+    sealed::remove(disk, tail::FILE).map_err(|source| RecoveryError::Disk {
+        action: "remove",
+        file: tail::FILE,
+        source,
+    })
+}
+
+/// Starts to recover from `error`, which says that the end of the log is lost: saves the recovery target, then
+/// truncates the log after its last valid batch. `existing` is the target of a recovery that is already in progress.
 ///
 /// # Errors
 /// Returns `error` itself if it is not about damage, if the log may be the only copy, if the latest hard state cannot
 /// be bounded, or if an earlier truncation did not remove the damage. Also fails on an I/O error.
-pub fn begin_recovery(
+pub fn recover_lost_end(
     disk: &impl Disk,
     id: &WalId,
-    model: FaultModel,
     error: LogError,
     existing: Option<RecoveryTarget>,
 ) -> Result<RecoveryTarget, LogError> {
     let at = match error {
         LogError::Wal(OpenError::Corrupt { segment, offset, .. }) => (segment, offset),
-        // The log has no usable base, so all of it is dropped.
-        LogError::Gone { .. } | LogError::MissingPrefix { .. } | LogError::Gap { .. } => (1, 0),
+        LogError::Gone { .. } => (1, 0),
         _ => return Err(error),
     };
-    let was_truncating = existing.as_ref().map(RecoveryTarget::is_truncating);
     let metadata = match existing {
-        // The log has more damage below the last truncation point. The saved target still applies.
+        // The log must be truncated further than before. The saved target still applies.
         Some(RecoveryTarget { metadata, truncation: Some(before) }) if at < before => metadata,
+        // The truncation has not removed the damage, and another one at this place would not either.
         Some(RecoveryTarget { truncation: Some(_), .. }) => return Err(error),
-        existing => match last_metadata(disk, id).map_err(OpenError::from)? {
-            // Every batch written during a recovery covers its target. If the last batch does not, it is older.
-            Some(last) => existing.map(|target| target.metadata).filter(|saved| !covers(&last, saved)).unwrap_or(last),
-            None => {
-                let read_failed = |source| RecoveryError::Disk { action: "read", file: reservation::FILE, source };
-                match Rounds::load(disk).map_err(read_failed)? {
-                    Some(reservation) => reservation.to_metadata(),
-                    None => return Err(error),
-                }
-            }
-        },
+        // The lost end may hold votes and blocks above any earlier target. Only the reserved rounds bound them.
+        Some(RecoveryTarget { truncation: None, .. }) | None => {
+            let read_failed = |source| RecoveryError::Disk { action: "read", file: reservation::FILE, source };
+            let Some(reservation) = Rounds::load(disk).map_err(read_failed)? else { return Err(error) };
+            reservation.to_metadata()
+        }
     };
     if !BatchMetadata::decode(metadata.clone()).is_ok_and(|(metadata, _)| metadata.dispensable) {
         return Err(error);
     }
-    if model == FaultModel::Byzantine && was_truncating != Some(true) {
-        // A log that is still being recovered may never have held the latest ballots.
-        let save = |()| if was_truncating.is_none() { Tail::save(disk, id, &metadata) } else { Ok(()) };
-        let saved = sealed::remove(disk, tail::FILE).and_then(save);
-        saved.map_err(|source| RecoveryError::Disk { action: "write", file: tail::FILE, source })?;
-    }
+    remove_ballots(disk)?;
     let target = RecoveryTarget { metadata, truncation: Some(at) };
     target.store(disk)?;
     target.resume_truncation(disk, id)?;
     Ok(target)
-}
-
-/// Returns true if the encoded metadata `last` covers `saved`. Also returns true if either cannot be decoded, which
-/// makes the start fail later.
-fn covers(last: &Bytes, saved: &Bytes) -> bool {
-    match (BatchMetadata::decode(last.clone()), BatchMetadata::decode(saved.clone())) {
-        (Ok((last, _)), Ok((saved, _))) => last.covers(saved),
-        (Ok(_) | Err(_), _) => true,
-    }
 }

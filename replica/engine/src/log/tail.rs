@@ -1,9 +1,9 @@
-//! Carries a Byzantine voter's latest ballots across the truncation of its damaged log.
+//! Carries a Byzantine voter's latest ballots across the recovery of its damaged log.
 //!
 //! A voter without its ballots must stay silent until the others have decided that height, which they cannot do if more
 //! than f voters are silent. Damage to an old block leaves the ballots intact, because they all follow the record that
-//! decided the last block. Recovery therefore saves the end of the log in the file `ballots` before it truncates. The
-//! last block is saved too, since no other replica may have seen it decided.
+//! decided the last block. Recovery therefore saves the end of the log in the file `ballots`. It cannot find that out
+//! again later: the replica writes old blocks while it catches up, and may compact the segments with the damage.
 //!
 //! The file is optional: without it the voter stays silent. An outdated file would be unsafe, so each new recovery
 //! removes it first, and it names the recovery target that it belongs to.
@@ -15,23 +15,85 @@ use lockstep_bft::Recovered;
 use lockstep_proof::CertifiedBlock;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{Block, BlockRef, DecodeError};
-use lockstep_wal::{Disk, RecoveredRecord, WalId, intact_tail};
+use lockstep_wal::{Disk, Loss};
 
 use super::certified::read_commit;
-use super::metadata::BatchMetadata;
-use super::records::{BASE, CANDIDATE, COMMIT, NOTE, read_reference};
+use super::records::{BASE, CANDIDATE, COMMIT, NOTE, encode_reference, read_reference};
 use crate::sealed::{self, Sealed};
 
 pub(super) const FILE: &str = "ballots";
 const VERSION: u8 = 1;
 
 /// The records of the last decided height and of the height above it.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Tail {
     records: Vec<(u8, Bytes)>,
     /// The last decided block, and the number of records up to its decision.
     head: Option<BlockRef>,
     decided: usize,
+}
+
+/// Follows the records and the gaps of a damaged log, to find its [`Tail`].
+#[derive(Debug, Default)]
+pub(super) struct TailScan {
+    /// The records since the last gap.
+    tail: Tail,
+    start: TailStart,
+}
+
+/// What precedes the latest ballots in a damaged log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum TailStart {
+    /// The start of the log. Earlier segments may have been compacted, or lost.
+    #[default]
+    Log,
+    /// The record that decided the last block.
+    Decision,
+    /// That record too, but only its kind is known.
+    DamagedDecision,
+    /// A gap that may have held ballots.
+    Gap,
+}
+
+impl TailScan {
+    pub fn add(&mut self, kind: u8, payload: Bytes) {
+        if matches!(kind, COMMIT | BASE) {
+            self.start = TailStart::Decision;
+        }
+        self.tail.add(kind, payload);
+    }
+
+    pub fn add_gap(&mut self, loss: Loss) {
+        self.start = match loss {
+            Loss::Nothing => return,
+            Loss::Record { kind: COMMIT } => TailStart::DamagedDecision,
+            Loss::Record { .. } | Loss::Unknown => TailStart::Gap,
+        };
+        self.tail = Tail::default();
+    }
+
+    /// Returns whether a ballot above the last decided block may be lost. `is_complete` says that no block is.
+    pub fn may_lack_ballots(&self, is_complete: bool) -> bool {
+        match self.start {
+            TailStart::Decision | TailStart::DamagedDecision => false,
+            TailStart::Log => !is_complete,
+            TailStart::Gap => !lockstep_types::planted!("lost-ballots-overlooked"),
+        }
+    }
+
+    /// Returns the end of a log that has all its ballots, and whose last decided block is `head`.
+    pub fn to_tail(&self, head: Option<BlockRef>) -> Tail {
+        if self.start == TailStart::Decision {
+            return self.tail.clone();
+        }
+        // A base record names the block without its certificate.
+        let mut tail = Tail::default();
+        tail.add(BASE, encode_reference(head.unwrap_or(BlockRef::GENESIS)));
+        for (kind, payload) in &self.tail.records {
+            tail.add(*kind, payload.clone());
+        }
+        tail
+    }
 }
 
 impl Tail {
@@ -46,13 +108,9 @@ impl Tail {
         }
     }
 
-    /// Saves the end of a log whose last batch has this `metadata`, if no ballot above its head can be missing.
-    pub fn save(disk: &impl Disk, id: &WalId, metadata: &Bytes) -> io::Result<()> {
-        let add = |tail: &mut Tail, record: RecoveredRecord| tail.add(record.kind, record.payload);
-        let tail = intact_tail(disk, id, add).map_err(io::Error::other)?;
-        let head = BatchMetadata::decode(metadata.clone()).ok().and_then(|(metadata, _)| metadata.head);
-        let Some(tail) = tail.filter(|tail| head.is_some() && tail.head == head) else { return Ok(()) };
-        match sealed::store(disk, FILE, tail.encode(metadata)) {
+    /// Saves this for the recovery target with this `metadata`.
+    pub fn save(&self, disk: &impl Disk, metadata: &Bytes) -> io::Result<()> {
+        match sealed::store(disk, FILE, self.encode(metadata)) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => sealed::remove(disk, FILE),
             stored => stored,
         }

@@ -71,7 +71,6 @@ pub(crate) enum Notice {
     InstallFailed,
     BaseUnlogged,
     /// The certificate is that of the last block. Only the Byzantine model has one.
-    #[expect(dead_code)]
     Restored {
         blocks: Box<RestoredBlocks>,
         certificate: Option<Certificate>,

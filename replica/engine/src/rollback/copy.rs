@@ -31,6 +31,8 @@ pub(crate) struct CopyCheck {
     pub recovery_target: Option<Rank>,
     /// The highest head that each peer has reported.
     heads: BTreeMap<Slot, Rank>,
+    /// The highest block that each peer may ever have written.
+    written: BTreeMap<Slot, Rank>,
     /// The highest view that each peer has reported a vote for.
     votes: BTreeMap<Slot, View>,
 }
@@ -54,7 +56,7 @@ impl HeadReport {
 
 impl CopyCheck {
     pub fn new(recovery_target: Option<Rank>) -> Self {
-        CopyCheck { recovery_target, heads: BTreeMap::new(), votes: BTreeMap::new() }
+        CopyCheck { recovery_target, heads: BTreeMap::new(), written: BTreeMap::new(), votes: BTreeMap::new() }
     }
 
     pub fn on_head(&mut self, report: HeadReport) {
@@ -62,11 +64,14 @@ impl CopyCheck {
         *highest = report.head.max(*highest);
     }
 
-    /// Records a peer's vote from its gossip, which starts with its record of itself.
+    /// Records a peer's vote and its highest block from its gossip, which starts with its record of itself. A peer
+    /// whose log is damaged reports a lower head than it has acknowledged.
     pub fn on_gossip(&mut self, from: Slot, records: &[(ReplicaId, PeerRecord)]) {
         if let Some((_, own_record)) = records.first() {
             let highest = self.votes.entry(from).or_default();
             *highest = own_record.observed.voted.max(*highest);
+            let written = self.written.entry(from).or_default();
+            *written = own_record.observed.rank.max(*written);
         }
     }
 
@@ -101,7 +106,7 @@ impl CopyCheck {
             return None;
         }
         let own_head = consensus.chain().at(durable)?.rank();
-        let mut heads = self.heads.iter().filter(|(peer, _)| !rolled_back.contains(peer));
+        let mut heads = self.heads.iter().chain(&self.written).filter(|(peer, _)| !rolled_back.contains(peer));
         let highest_vote = self.votes.values().copied().max().unwrap_or_default();
         heads.all(|(_, head)| *head <= own_head).then_some(highest_vote)
     }

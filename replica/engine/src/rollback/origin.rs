@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn format_is_frozen() {
-        let frozen = lockstep_fixtures::Fixtures::of("v8", FILE);
+        let frozen = lockstep_fixtures::Fixtures::of("v9", FILE);
         let id = FileId { inode: 1_234, created: Some(1_800_000_000_123_456_789) };
         frozen.check(FILE, &id, |id| encode(*id), |bytes| decode(sealed::open(bytes).unwrap().into()).unwrap());
         frozen.finish();

@@ -1,28 +1,32 @@
-//! Reads the data directory of a replica without starting it, to recover a service that has lost its quorum.
+//! Reads the data directories of replicas without starting them, to recover a service that has lost its quorum.
 //!
 //! A starting replica refuses a directory that could make it contradict its votes. Nothing votes here, so this module
-//! takes whatever state the directory still holds, and reports a [`Caveat`] if that may be less than the replica had.
-//! Opening a log repairs it, so the caller passes a [`Disk`] that keeps its writes in memory.
+//! takes whatever state a directory still holds, with the other directories' copies of the pieces that it has lost. It
+//! reports a [`Caveat`] if that may be less than the replica had. Opening a log repairs it, so the caller passes
+//! [`Disk`]s that keep their writes in memory.
 
 mod certificates;
-mod open;
+mod combine;
+mod volume;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lockstep_consensus::Chain;
 use lockstep_machine::{ChunkSizes, Executor, Scratch, StateMachine};
 use lockstep_proof::History;
-use lockstep_types::{BlockRef, Configuration, FaultModel, Genesis, Height, LogTime, ReplicaId, SnapshotRef, block};
+use lockstep_types::{
+    BlockRef, Configuration, Digest, FaultModel, Genesis, Height, LogTime, ReplicaId, SnapshotRef, block,
+};
 use lockstep_wal::Disk;
 use thiserror::Error;
 
 use crate::fence::Fence;
-use crate::identity::Identity;
 use crate::log::Log;
-use crate::log::recovery::RecoveryTarget;
 use crate::snapshot_files::manifest::Manifest;
 use crate::snapshot_files::{Loading, MachineSpec, read_chunk};
-use crate::snapshots::read_all_manifests;
+use combine::{ChunkSources, Combined, combine};
+use volume::Volume;
 
 /// The reason why a directory yields no state.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -49,7 +53,7 @@ pub enum Caveat {
     /// The replica was fenced.
     #[error("its replica was fenced at block {0}, so the state is computed again from an earlier one")]
     Fenced(Height),
-    /// The log was cut at the damage.
+    /// The log has lost its end, or a block that no other directory has.
     #[error("its log is used only up to a damage ({0})")]
     DamagedLog(SalvageError),
     /// No block above the snapshot can be used.
@@ -75,35 +79,83 @@ pub struct Salvage<D: Disk> {
     fence: Option<Fence>,
     /// The snapshot from which the replay starts, or `None` for the genesis.
     start: Option<Manifest>,
+    /// The directory that has each chunk of that snapshot.
+    chunk_sources: BTreeMap<Digest, Arc<D>>,
     chain: Chain,
     /// `None` if the chain has no blocks.
     log: Option<Log<D>>,
 }
 
 impl<D: Disk> Salvage<D> {
-    /// Verifies the log and the chunks of the newest usable snapshot. In the Byzantine model, it also verifies that
-    /// the voters decided the last block.
+    /// Opens a single directory. See [`Salvage::open_all`].
     ///
     /// # Errors
-    /// The directory belongs to no service, has a newer format, or has neither a readable snapshot nor its whole log.
+    /// As for that function.
     pub fn open(disk: Arc<D>) -> Result<Self, SalvageError> {
-        let identity = Identity::load(&*disk).map_err(SalvageError::of)?;
-        let identity = identity.ok_or_else(|| SalvageError::of("it is not the data directory of a replica"))?;
-        let genesis = identity.genesis.ok_or_else(|| SalvageError::of("its replica never joined a service"))?;
-        let fence = Fence::load(&*disk).map_err(SalvageError::of)?;
-        let mut caveats = Vec::new();
-        caveats.extend(identity.retired.map(|_| Caveat::Retired));
-        caveats.extend((!matches!(RecoveryTarget::load(&*disk), Ok(None))).then_some(Caveat::RecoveringLog));
-        caveats.extend(fence.map(|fence| Caveat::Fenced(fence.block)));
+        Self::open_all(vec![disk]).pop().expect("each directory has a result")
+    }
 
-        let manifests = read_all_manifests(&*disk, genesis.service).map_err(SalvageError::of)?;
-        let is_usable = |manifest: &&Manifest| {
-            fence.is_none_or(|fence| manifest.block.height < fence.block)
-                && manifest.chunks.iter().all(|chunk| read_chunk(&*disk, chunk.digest).is_ok())
-        };
-        let opener = open::Opener { disk: &disk, genesis: &genesis, replica: identity.replica, manifests: &manifests };
-        let open::Opened { mut start, mut log, chain } =
-            opener.open_best(manifests.iter().rev().filter(is_usable), &mut caveats)?;
+    /// Returns what each directory holds, in the same order. A block or a chunk that one has lost is taken from
+    /// another.
+    ///
+    /// It verifies the logs and the chunks. In the Byzantine model, it also verifies that the voters decided the last
+    /// block.
+    ///
+    /// A directory fails if it belongs to no service, has a newer format, or leads to neither a readable snapshot nor
+    /// the start of its log.
+    pub fn open_all(disks: Vec<Arc<D>>) -> Vec<Result<Self, SalvageError>> {
+        let mut volumes: Vec<Result<Volume<D>, SalvageError>> = disks.into_iter().map(Volume::open).collect();
+        let mut chunks = ChunkSources::new();
+        let mut all_combined = Vec::new();
+        for index in 0..volumes.len() {
+            let (before, rest) = volumes.split_at_mut(index);
+            let (volume, after) = rest.split_first_mut().expect("the index is below the length");
+            let others: Vec<&Volume<D>> = before.iter().chain(after.iter()).flatten().collect();
+            let volume = volume.as_mut().map_err(|error| error.clone());
+            all_combined.push(volume.and_then(|volume| combine(volume, &others, &mut chunks)));
+        }
+        let finish = |(volume, combined): (Result<_, _>, Result<_, _>)| Self::finish(volume?, combined?, &chunks);
+        volumes.into_iter().zip(all_combined).map(finish).collect()
+    }
+
+    /// Chooses the snapshot to start from, and finds the caveats.
+    fn finish(volume: Volume<D>, combined: Combined, chunks: &ChunkSources<D>) -> Result<Self, SalvageError> {
+        let Volume { disk, replica, genesis, mut caveats, fence, target, manifests, log, lost_end, .. } = volume;
+        let Combined { linked, usable } = combined;
+        // A replica that had lost the end of its log has a target without a head.
+        let had_lost_end = target.as_ref().is_some_and(|target| !target.names_head());
+        if had_lost_end || (target.is_some() && !linked.is_complete()) {
+            caveats.push(Caveat::RecoveringLog);
+        }
+        let mut loss = lost_end.or_else(|| {
+            let missing = log.missing_block(&linked)?;
+            Some(SalvageError(format!("no given volume has an intact copy of block {missing}")))
+        });
+
+        let mut start = usable.iter().rfind(|manifest| linked.holds(manifest.block)).cloned();
+        let start_block = start.as_ref().map_or(BlockRef::GENESIS, |manifest| manifest.block);
+        let (log, recovered, _) = log.finish(linked, start_block, None).map_err(SalvageError::of)?;
+        let mut chain = recovered.chain().clone();
+        let mut log = Some(log);
+        if let Some(newest) = usable.last().filter(|newest| newest.block.rank() > chain.head().rank()) {
+            // The replica stopped while it installed this snapshot.
+            loss.get_or_insert(SalvageError::of("its log does not continue a usable state"));
+            chain = Chain::above(newest.block, newest.log_time, newest.configuration.clone());
+            start = Some(newest.clone());
+        }
+        match loss {
+            Some(loss) if chain.head() == BlockRef::GENESIS => {
+                let condition = if fence.is_some() { "from before its replica was fenced" } else { "that is readable" };
+                return Err(SalvageError(format!("{loss}, and it has no snapshot {condition}")));
+            }
+            Some(loss) if chain.head() == chain.base() => {
+                caveats.push(Caveat::OnlySnapshot(loss));
+                log = None;
+            }
+            Some(loss) => caveats.push(Caveat::DamagedLog(loss)),
+            None => {}
+        }
+
         let (is_byzantine, mut history) = (genesis.fault_model == FaultModel::Byzantine, History::new(&genesis));
         if is_byzantine && let Some(log) = &mut log {
             history = certificates::verify(&genesis, log, &chain)?;
@@ -112,7 +164,7 @@ impl<D: Disk> Salvage<D> {
         }
         let snapshots = manifests.iter().map(Manifest::reference).collect();
         let has_proven_members = !is_byzantine || history.configuration(chain.newest().epoch()) == Some(chain.newest());
-        let replica = identity.replica;
+        let chunk_sources = start.as_ref().map(|manifest| chunks.of(manifest)).unwrap_or_default();
         Ok(Salvage {
             disk,
             replica,
@@ -123,6 +175,7 @@ impl<D: Disk> Salvage<D> {
             history,
             fence,
             start,
+            chunk_sources,
             chain,
             log,
         })
@@ -165,7 +218,10 @@ impl<D: Disk> Salvage<D> {
             MachineSpec { genesis: self.genesis.clone(), machine, chunk_sizes: ChunkSizes::default(), spill: None };
         let mut state = match &self.start {
             Some(manifest) => {
-                Loading::with_scratch(manifest, &spec, scratch).finish(&*self.disk).map_err(SalvageError::of)?
+                let mut loading = Loading::with_scratch(manifest, &spec, scratch);
+                let read = |digest| read_chunk(&*self.chunk_sources[&digest], digest);
+                loading.advance_with(&*self.disk, usize::MAX, read).map_err(SalvageError::of)?;
+                loading.finish(&*self.disk).map_err(SalvageError::of)?
             }
             None => scratch.into_iter().fold(spec.initial_state(), Executor::with_scratch),
         };

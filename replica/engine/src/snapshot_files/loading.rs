@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use lockstep_machine::{Executor, RestoreError, Restoring, Scratch, try_reading};
+use lockstep_types::Digest;
 use lockstep_wal::Disk;
 
 use super::manifest::{Chunk, Manifest};
@@ -45,8 +47,18 @@ impl Loading {
 
     /// Loads up to `count` more chunks. After an error, the next call starts with the chunk that failed.
     pub(crate) fn advance(&mut self, disk: &impl Disk, count: usize) -> Result<(), SnapshotError> {
+        self.advance_with(disk, count, |digest| read_chunk(disk, digest))
+    }
+
+    /// Like [`Loading::advance`], for chunks that `read` finds elsewhere.
+    pub(crate) fn advance_with(
+        &mut self,
+        disk: &impl Disk,
+        count: usize,
+        read: impl Fn(Digest) -> Result<Bytes, SnapshotError> + Sync,
+    ) -> Result<(), SnapshotError> {
         let chunks = &self.manifest.chunks[self.loaded..];
-        let read = |chunk: &Chunk| read_chunk(disk, chunk.digest);
+        let read = |chunk: &Chunk| read(chunk.digest);
         read_ahead(disk, &chunks[..count.min(chunks.len())], read, |bytes| {
             self.restoring.chunk(bytes?).map_err(|error| restore_error(&self.manifest, error))?;
             self.loaded += 1;

@@ -3,8 +3,9 @@
 //! A snapshot consists of chunks and a [`manifest`]. A chunk is a piece of the encoded state, stored in a file that is
 //! named after its digest, so snapshots share the chunks that did not change between them. The manifest lists the
 //! chunks. It is written last, after every chunk is synced, so a manifest on the disk implies a complete snapshot. The
-//! [`inventory`] in turn lists the manifests.
+//! [`inventory`] in turn lists the manifests, and [`agreed`] the snapshots that a quorum has confirmed.
 
+pub mod agreed;
 mod error;
 pub mod inventory;
 mod loading;

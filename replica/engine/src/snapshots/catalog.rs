@@ -2,14 +2,14 @@
 //!
 //! The catalog performs no I/O. A snapshot that leaves it stays on the disk until the next sweep.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use lockstep_types::{BlockRef, Digest, Height, SnapshotRef};
+use lockstep_types::{BlockRef, Digest, Height, SnapshotRef, planted};
 
 use crate::jobs::Retained;
-use crate::snapshot_files::inventory;
 use crate::snapshot_files::manifest::{Manifest, Snapshot};
+use crate::snapshot_files::{agreed, inventory};
 
 /// The number of agreed snapshots that are retained.
 const AGREED_KEPT: usize = 2;
@@ -19,9 +19,13 @@ const AGREED_KEPT: usize = 2;
 pub(crate) struct Catalog {
     /// The snapshots, oldest first, at most one per height.
     entries: Vec<Entry>,
-    /// Snapshots above the end of a damaged log. They are not used, but they stay until log recovery ends, because no
-    /// other replica may have them.
+    /// Snapshots above a gap in the log. They yield no state until the gap is repaired, but they are announced, served
+    /// and repaired, because no other replica may have them.
     set_aside: Vec<Entry>,
+    /// The newest snapshots that a quorum is known to have agreed on, even if their manifests are lost.
+    agreements: BTreeSet<SnapshotRef>,
+    /// Whether the file [`agreed`] lacks some of them.
+    has_unrecorded_agreement: bool,
     /// Chunks that may not belong to any snapshot, for example from a failed fetch. The next fetch can reuse them, and
     /// loading verifies them.
     loose: BTreeSet<Digest>,
@@ -29,6 +33,9 @@ pub(crate) struct Catalog {
     damaged: BTreeSet<Digest>,
     /// The lowest height whose manifest was damaged or missing at startup, until a new snapshot is added.
     lost_manifest: Option<Height>,
+    /// The files of those manifests, until an agreed snapshot replaces them. Their chunks are among the loose ones, and
+    /// a peer that still has such a manifest may need them.
+    unreplaced: BTreeMap<String, Height>,
     /// The snapshot at the log's base, if it only stands in for a lost one and no quorum has announced it since.
     stand_in: Option<Height>,
     /// Whether only one agreed snapshot is retained, for lack of disk space.
@@ -40,8 +47,7 @@ pub(crate) struct Catalog {
 #[derive(Debug)]
 struct Entry {
     snapshot: Arc<Snapshot>,
-    /// A quorum has announced the snapshot. This is not persisted: after a restart it is known only for the log base,
-    /// until peers announce the others again.
+    /// A quorum has announced the snapshot.
     agreed: bool,
     /// The snapshot was written here and finished before the next snapshot point that this replica would have taken.
     kept_up: bool,
@@ -54,7 +60,7 @@ struct Entry {
 pub(super) enum Condition {
     /// The manifest and all chunks were written.
     Complete,
-    /// Loading it has failed.
+    /// Loading it has failed, and not because of a damaged chunk.
     Unreadable,
     /// It holds a state that may differ from a quorum's.
     Suspect,
@@ -111,8 +117,25 @@ impl Catalog {
     /// The complete snapshots without damaged chunks, oldest first. A snapshot becomes intact again when its damaged
     /// chunks are rewritten.
     fn intact_entries(&self) -> impl DoubleEndedIterator<Item = &Entry> {
-        let has_damage = |entry: &Entry| self.damaged.iter().any(|chunk| entry.snapshot.has(*chunk));
-        self.entries.iter().filter(move |entry| entry.condition == Condition::Complete && !has_damage(entry))
+        self.entries.iter().filter(|entry| self.is_intact(entry))
+    }
+
+    fn is_intact(&self, entry: &Entry) -> bool {
+        entry.condition == Condition::Complete && !self.damaged.iter().any(|chunk| entry.snapshot.has(*chunk))
+    }
+
+    /// All snapshots, including those that are set aside.
+    fn all_entries(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().chain(&self.set_aside)
+    }
+
+    /// The intact snapshots, including those that are set aside, oldest first.
+    pub(super) fn announceable(&self) -> Vec<SnapshotRef> {
+        let intact = self.all_entries().filter(|entry| self.is_intact(entry));
+        let mut snapshots: Vec<SnapshotRef> = intact.map(|entry| entry.snapshot.reference).collect();
+        snapshots.sort_by_key(|snapshot| snapshot.block.height);
+        snapshots.dedup();
+        snapshots
     }
 
     /// The intact snapshots, oldest first.
@@ -132,7 +155,22 @@ impl Catalog {
 
     /// The snapshots that have chunks on the disk, in any condition.
     pub(super) fn with_chunks(&self) -> impl Iterator<Item = &Arc<Snapshot>> {
-        self.entries.iter().filter(|entry| entry.condition != Condition::ManifestOnly).map(|entry| &entry.snapshot)
+        self.all_entries().filter(|entry| entry.condition != Condition::ManifestOnly).map(|entry| &entry.snapshot)
+    }
+
+    /// The snapshot whose manifest has this digest, in any condition.
+    pub(super) fn by_manifest(&self, digest: Digest) -> Option<&Snapshot> {
+        self.all_entries().map(|entry| &*entry.snapshot).find(|snapshot| snapshot.reference.manifest == digest)
+    }
+
+    /// The manifest of a snapshot whose chunks were all written, though some may be damaged.
+    pub(super) fn complete_manifest(&self, snapshot: SnapshotRef) -> Option<&Manifest> {
+        self.with_chunks().find(|known| known.reference == snapshot).map(|known| &known.manifest)
+    }
+
+    /// The newest snapshots that a quorum is known to have agreed on, whether or not they are on the disk.
+    pub(super) fn agreements(&self) -> &BTreeSet<SnapshotRef> {
+        &self.agreements
     }
 
     /// All manifests with their conditions, oldest first.
@@ -141,7 +179,7 @@ impl Catalog {
     }
 
     pub(super) fn contains(&self, snapshot: SnapshotRef) -> bool {
-        self.entries.iter().any(|entry| entry.snapshot.reference == snapshot)
+        self.all_entries().any(|entry| entry.snapshot.reference == snapshot)
     }
 
     pub fn has_height(&self, height: Height) -> bool {
@@ -188,12 +226,15 @@ impl Catalog {
     }
 
     /// The next snapshot that a replica without a state should try, among those that the log continues from. Attempts
-    /// cycle from new to old, and `last` is the previous one. The first prefers an agreed snapshot, because that one can
-    /// also be offered to peers.
+    /// cycle from new to old, and `last` is the previous one. The first prefers an intact snapshot, and then an agreed
+    /// one, because that can also be offered to peers.
     pub fn next_to_load(&self, log_base: Height, last: Option<Height>) -> Option<&Manifest> {
         let is_candidate = |entry: &&Entry| entry.condition.may_load() && entry.height() >= log_base;
         let candidates = || self.entries.iter().filter(is_candidate);
-        let preferred = candidates().rfind(|entry| last.map_or(entry.agreed, |last| entry.height() < last));
+        let preferred = match last {
+            Some(last) => candidates().rfind(|entry| entry.height() < last),
+            None => candidates().max_by_key(|entry| (self.is_intact(entry), entry.agreed)),
+        };
         preferred.or_else(|| candidates().next_back()).map(|entry| &entry.snapshot.manifest)
     }
 
@@ -214,6 +255,16 @@ impl Catalog {
         self.with_chunks().any(|snapshot| snapshot.has(chunk))
     }
 
+    /// Returns whether the chunk belongs to a snapshot in the catalog, or may belong to one whose manifest is lost.
+    pub(super) fn keeps_chunk(&self, chunk: Digest) -> bool {
+        !self.unreplaced.is_empty() || self.uses_chunk(chunk)
+    }
+
+    /// The chunks that may belong to a snapshot whose manifest is lost.
+    pub(super) fn unlisted_chunks(&self) -> impl Iterator<Item = Digest> {
+        self.loose.iter().copied().filter(|chunk| !self.unreplaced.is_empty() && !self.uses_chunk(*chunk))
+    }
+
     /// Returns whether the chunk is on the disk and not known to be damaged.
     pub fn has_intact_chunk(&self, chunk: Digest) -> bool {
         (self.loose.contains(&chunk) || self.uses_chunk(chunk)) && !self.damaged.contains(&chunk)
@@ -223,20 +274,29 @@ impl Catalog {
         &self.damaged
     }
 
-    /// Returns whether a chunk in use is damaged, or a lost manifest has not been replaced yet.
-    pub fn has_damage(&self) -> bool {
-        self.lost_manifest.is_some() || self.damaged.iter().any(|chunk| self.uses_chunk(*chunk))
+    /// Returns whether a chunk of some snapshot is damaged.
+    pub(super) fn has_damaged_chunk(&self) -> bool {
+        self.damaged.iter().any(|chunk| self.uses_chunk(*chunk))
+    }
+
+    /// Returns whether a lost manifest has not been replaced yet.
+    pub(super) fn has_lost_manifest(&self) -> bool {
+        self.lost_manifest.is_some()
     }
 
     /// Returns the lines of the inventory.
     pub(super) fn inventory(&self) -> BTreeSet<String> {
         let stand_in = self.stand_in.filter(|height| self.has_height(*height)).map(inventory::stand_in_mark);
-        self.entries.iter().chain(&self.set_aside).map(Entry::file_name).chain(stand_in).collect()
+        self.all_entries().map(Entry::file_name).chain(stand_in).collect()
     }
 
     /// Returns a chunk on the disk that no snapshot uses. A lost manifest leaves at least one, its first.
     pub(super) fn orphan(&self) -> Option<Digest> {
         self.loose.iter().copied().find(|chunk| !self.uses_chunk(*chunk))
+    }
+
+    pub(super) fn has_lost_manifest_below(&self, height: Height) -> bool {
+        self.lost_manifest.is_some_and(|lost| lost < height)
     }
 
     /// Returns whether startup found a manifest at or below `height` damaged or missing.
@@ -262,9 +322,29 @@ impl Catalog {
         self.extra.remove(&base);
     }
 
+    /// Takes the list that startup has read, before any snapshot is added. `None` says that its file is damaged.
+    pub(super) fn set_agreements(&mut self, listed: Option<BTreeSet<SnapshotRef>>) {
+        self.has_unrecorded_agreement = listed.is_none();
+        self.agreements = listed.unwrap_or_default();
+    }
+
+    pub(super) fn add_agreement(&mut self, snapshot: SnapshotRef) {
+        let is_new = self.agreements.insert(snapshot);
+        while self.agreements.len() > agreed::LISTED_MAX {
+            self.agreements.pop_first();
+        }
+        self.has_unrecorded_agreement |= is_new && self.agreements.contains(&snapshot);
+    }
+
+    /// Returns whether the next sweep has to write the list of agreements.
+    pub(super) fn has_unrecorded_agreement(&self) -> bool {
+        self.has_unrecorded_agreement
+    }
+
     /// Adds a snapshot that startup found on the disk.
     pub(super) fn add_found(&mut self, snapshot: Arc<Snapshot>, condition: Condition) {
-        self.insert(Entry { snapshot, agreed: false, kept_up: false, condition });
+        let agreed = condition == Condition::Complete && self.agreements.contains(&snapshot.reference);
+        self.insert(Entry { snapshot, agreed, kept_up: false, condition });
     }
 
     /// Adds a snapshot that this replica has written.
@@ -286,6 +366,11 @@ impl Catalog {
     }
 
     fn insert(&mut self, entry: Entry) {
+        if entry.agreed {
+            self.add_agreement(entry.snapshot.reference);
+        }
+        // Both would have the same file.
+        self.set_aside.retain(|other| other.file_name() != entry.file_name());
         match self.entries.binary_search_by_key(&entry.height(), Entry::height) {
             Ok(index) => self.entries[index] = entry,
             Err(index) => self.entries.insert(index, entry),
@@ -295,23 +380,30 @@ impl Catalog {
     /// Marks the complete snapshots for which `has_quorum` holds as agreed. Returns how many were marked, and how many
     /// of those had kept up.
     pub(super) fn mark_agreed(&mut self, has_quorum: impl Fn(SnapshotRef) -> bool) -> (usize, usize) {
-        let (mut marked, mut kept_up) = (0, 0);
+        let mut marked = Vec::new();
+        let mut kept_up = 0;
         for entry in &mut self.entries {
-            if entry.condition == Condition::Complete && !entry.agreed && has_quorum(entry.snapshot.reference) {
+            let snapshot = entry.snapshot.reference;
+            let is_candidate = entry.condition == Condition::Complete && !entry.agreed;
+            if is_candidate && (self.agreements.contains(&snapshot) || has_quorum(snapshot)) {
                 entry.agreed = true;
-                marked += 1;
+                marked.push(snapshot);
                 kept_up += usize::from(entry.kept_up);
             }
         }
-        (marked, kept_up)
+        for snapshot in &marked {
+            self.add_agreement(*snapshot);
+        }
+        (marked.len(), kept_up)
     }
 
-    /// Sets whether the snapshot of the log base is agreed. Returns it if it can be offered.
-    pub(super) fn set_base_agreed(&mut self, base: BlockRef, agreed: bool) -> Option<SnapshotRef> {
+    /// Marks the snapshot of the log base as agreed if being the base `implies_agreement`. Returns it if it can be
+    /// offered.
+    pub(super) fn set_base(&mut self, base: BlockRef, implies_agreement: bool) -> Option<SnapshotRef> {
         let entry = self.entries.iter_mut().find(|entry| entry.snapshot.manifest.block == base)?;
-        entry.agreed = agreed;
-        self.stand_in = (!agreed).then_some(base.height);
-        (agreed && entry.condition == Condition::Complete).then_some(entry.snapshot.reference)
+        entry.agreed |= implies_agreement;
+        self.stand_in = (!entry.agreed).then_some(base.height);
+        (entry.agreed && entry.condition == Condition::Complete).then_some(entry.snapshot.reference)
     }
 
     /// Returns true once, when the snapshot that stood in for the log's base has become an agreed one.
@@ -336,7 +428,8 @@ impl Catalog {
         true
     }
 
-    pub(super) fn record_lost_manifest(&mut self, height: Height) {
+    pub(super) fn record_lost_manifest(&mut self, file: &str, height: Height) {
+        self.unreplaced.insert(file.to_owned(), height);
         self.lost_manifest = Some(self.lost_manifest.map_or(height, |lost| lost.min(height)));
     }
 
@@ -388,6 +481,18 @@ impl Catalog {
         }
     }
 
+    /// Returns the snapshots whose blocks are on the chain again to the others. Returns the highest of these blocks, or
+    /// the genesis.
+    pub(super) fn take_back_set_aside(&mut self, is_on_chain: impl Fn(BlockRef) -> bool) -> BlockRef {
+        let usable: Vec<Entry> =
+            self.set_aside.extract_if(.., |entry| is_on_chain(entry.snapshot.manifest.block)).collect();
+        let highest = usable.iter().map(|entry| entry.snapshot.manifest.block).max();
+        for entry in usable {
+            self.insert(entry);
+        }
+        highest.unwrap_or(BlockRef::GENESIS)
+    }
+
     /// Drops the snapshots that were kept unused during log recovery. Returns whether there were any.
     pub(super) fn drop_set_aside(&mut self) -> bool {
         !std::mem::take(&mut self.set_aside).is_empty()
@@ -422,15 +527,21 @@ impl Catalog {
     /// Lists the files that a sweep must keep. The loose chunks move into the result, and the sweep returns those that
     /// it keeps.
     pub(super) fn start_sweep(&mut self, fetching: Option<Arc<Manifest>>, keep_loose: bool) -> Retained {
-        let all = || self.entries.iter().chain(&self.set_aside);
-        let with_chunks = all().filter(|entry| entry.condition != Condition::ManifestOnly);
+        let newest_agreed = self.agreed().next_back().map(Snapshot::height);
+        let needs_space = self.is_disk_tight;
+        self.unreplaced.retain(|_, lost| Some(*lost) > newest_agreed && !needs_space);
+        // A lost manifest stays in the inventory, so that the next start keeps its chunks too.
+        let mut manifests = self.inventory();
+        manifests.extend(self.unreplaced.keys().cloned());
+        let has_unlisted_chunks = !self.unreplaced.is_empty() && !planted!("chunks-of-lost-manifest-swept");
         Retained {
-            manifests: self.inventory(),
-            snapshots: with_chunks.map(|entry| Arc::clone(&entry.snapshot)).collect(),
+            manifests,
+            agreements: std::mem::take(&mut self.has_unrecorded_agreement).then(|| self.agreements.clone()),
+            snapshots: self.with_chunks().cloned().collect(),
             fetching,
             witness: self.stand_in.filter(|height| self.has_height(*height)).and_then(|_| self.orphan()),
             loose: std::mem::take(&mut self.loose),
-            keep_loose,
+            keep_loose: keep_loose || has_unlisted_chunks,
             volume: None,
         }
     }

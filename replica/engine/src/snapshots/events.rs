@@ -177,7 +177,7 @@ impl Snapshots {
 
     /// The snapshots that this replica lists in its announcements.
     pub(super) fn announceable(&self) -> Vec<SnapshotRef> {
-        self.catalog.intact().map(|snapshot| snapshot.reference).collect()
+        self.catalog.announceable()
     }
 
     /// Queues a peer's request for a manifest or a chunk.
@@ -186,8 +186,7 @@ impl Snapshots {
     }
 
     pub fn on_chunk_read(&mut self, to: Slot, digest: Digest, bytes: Result<Bytes, SnapshotError>, out: &mut Outbox) {
-        // A damaged chunk does not affect the state in memory. An older snapshot is offered until the chunk is
-        // rewritten.
+        // A damaged chunk does not affect the state in memory. An older snapshot is offered until it is repaired.
         let bytes = bytes.inspect_err(|error| self.record_damage(error)).ok();
         self.server.send_chunk(to, digest, bytes, out);
     }
@@ -197,12 +196,14 @@ impl Snapshots {
 impl Snapshots {
     /// Extends the timeouts of the transfer in progress by this many microseconds.
     pub fn set_network_delay(&mut self, delay: u64) {
+        self.chunks.search.network_delay = delay;
         if let Some(transfer) = self.fetcher.transfer_mut() {
             transfer.network_delay = delay;
         }
     }
 
     pub fn on_peer_disconnected(&mut self, peer: Slot) {
+        self.chunks.search.on_disconnected(peer);
         if let Some(transfer) = self.fetcher.transfer_mut() {
             transfer.on_disconnected(peer);
         }
@@ -210,6 +211,7 @@ impl Snapshots {
 
     /// Handles a manifest or a chunk from a peer. `bytes` is `None` if the peer does not have it.
     pub fn on_chunk(&mut self, now: Moment, from: Slot, digest: Digest, bytes: Option<Bytes>, out: &mut Outbox) {
+        self.take_damaged_chunk(from, digest, bytes.as_ref(), out);
         let had_manifest = self.fetcher.transfer().and_then(Transfer::manifest).is_some();
         if self.sweeper.is_running() && !had_manifest {
             // The sweep may be removing chunks that this manifest lists. The manifest is requested again later.
@@ -316,12 +318,7 @@ impl Snapshots {
 impl Snapshots {
     pub fn on_repaired(&mut self, now: Moment, outcome: RepairOutcome) {
         self.repairer.finish(now, &outcome);
-        outcome.repaired.into_iter().for_each(|chunk| self.catalog.mark_chunk_repaired(chunk));
-        if self.catalog.damaged_chunks().is_empty() {
-            self.last_error = None;
-        }
-        // The snapshots of the rewritten chunks may have been dropped in the meantime.
-        self.sweeper.request();
+        self.on_chunks_repaired(outcome.repaired);
     }
 
     pub fn on_swept(&mut self, now: Moment, swept: Swept, out: &mut Outbox) {

@@ -27,7 +27,8 @@
 //! | `server` | The queue of chunk requests from peers |
 //! | `fetcher`, `transfer` | Fetching a snapshot, and retrying after a failure |
 //! | `base_fetch` | Fetching only a manifest, so that a fenced replica can compact its log |
-//! | `repairer` | Scheduling the repair of damaged chunks |
+//! | `from_peers` | Fetching single chunks that are damaged, and snapshots in the place of lost blocks |
+//! | `repairer` | Scheduling the repair of chunks that no peer has |
 //! | `pins` | The snapshots that backups are reading |
 //! | `holds` | The blocks that archivers still need |
 //! | `sweeper` | Scheduling the removal of unused files |
@@ -39,6 +40,7 @@ mod catalog;
 mod conflicts;
 mod events;
 mod fetcher;
+mod from_peers;
 mod holds;
 mod pace;
 mod pins;
@@ -56,7 +58,7 @@ use std::fmt::Display;
 
 use lockstep_consensus::Moment;
 use lockstep_machine::FileId;
-use lockstep_types::{Genesis, Height, Slot, SnapshotRef, planted};
+use lockstep_types::{FaultModel, Genesis, Height, Slot, SnapshotRef, planted};
 
 pub(crate) use startup::read_all_manifests;
 
@@ -69,6 +71,7 @@ use agreement::{Announcements, ProposalLimiter};
 use base_fetch::BaseFetch;
 pub(crate) use catalog::{Catalog, SuspectRange};
 use fetcher::Fetcher;
+use from_peers::ChunkSearch;
 use holds::Holds;
 use pace::Pace;
 use pins::Pinned;
@@ -178,6 +181,7 @@ pub(crate) struct Snapshots {
     server: Server,
     fetcher: Fetcher,
     base_fetch: BaseFetch,
+    chunks: ChunkSearch,
     repairer: Repairer,
     sweeper: Sweeper,
     pins: Vec<Pinned>,
@@ -249,6 +253,7 @@ impl Snapshots {
 
     pub fn deadline(&self) -> Moment {
         let fetch = self.fetcher.deadline(self.sweeper.is_running()).min(self.writer.deadline());
+        let fetch = fetch.min(self.chunks.search.deadline());
         fetch.min(self.server.deadline()).min(self.base_fetch.deadline()).min(self.announcements.deadline())
     }
 
@@ -281,10 +286,11 @@ impl Snapshots {
         self.last_error = Some(error.to_string());
     }
 
-    /// Records that a file could not be read correctly. The next snapshot rewrites a damaged chunk.
+    /// Records that a file could not be read correctly. A damaged chunk is then fetched from a peer.
     pub fn record_damage(&mut self, error: &SnapshotError) {
         let is_new = error.damaged_chunk().is_none_or(|chunk| self.catalog.mark_chunk_damaged(chunk));
         self.unreported.extend(error.damage().filter(|_| is_new));
+        self.chunks.search.wake();
         self.record_error(error);
     }
 
@@ -298,7 +304,10 @@ impl Snapshots {
     /// Records that a local snapshot cannot be loaded.
     pub fn mark_unreadable(&mut self, manifest: &Manifest, error: &SnapshotError) {
         self.record_damage(error);
-        self.catalog.mark_unreadable(manifest.block);
+        // A snapshot with a damaged chunk is usable again as soon as that chunk is.
+        if error.damaged_chunk().is_none() {
+            self.catalog.mark_unreadable(manifest.block);
+        }
     }
 
     /// Records that an unreadable snapshot was loaded after all. Returns false if it has been dropped in the meantime.
@@ -334,7 +343,10 @@ impl Snapshots {
     /// Starts to fetch the newest agreed snapshot that the log continues from, unless a fetch is running or backing
     /// off.
     pub fn fetch_agreed(&mut self, consensus: &impl ConsensusView) {
+        // A peer's copies of the damaged chunks may be all that is needed.
+        let awaits_chunks = self.catalog.has_damaged_chunk() && !self.chunks.search.has_failed();
         if self.fetcher.is_idle()
+            && !awaits_chunks
             && let Some((snapshot, holders)) = self.fetchable(consensus)
             && let Some(from) = holders.first()
         {
@@ -362,8 +374,7 @@ impl Snapshots {
         self.newest_on_peers(consensus, |snapshot| snapshot.block.height >= log_base)
     }
 
-    /// Returns the newest agreed snapshot that is `suitable` and that peers still have, and those peers. A local
-    /// manifest counts toward the quorum even if its chunks are unreadable.
+    /// Returns the newest agreed snapshot that is `suitable` and that peers still have, and those peers.
     fn newest_on_peers(
         &self,
         consensus: &impl ConsensusView,
@@ -371,10 +382,23 @@ impl Snapshots {
     ) -> Option<(SnapshotRef, BTreeSet<Slot>)> {
         self.announcements.known().rev().filter(|snapshot| suitable(*snapshot)).find_map(|snapshot| {
             let holders: BTreeSet<Slot> = self.announcements.holders(snapshot).collect();
-            let me = self.catalog.contains(snapshot).then(|| consensus.me());
-            let supporters = self.announcements.supporters(snapshot).chain(me).collect();
-            (consensus.is_quorum(&supporters) && !holders.is_empty()).then_some((snapshot, holders))
+            (self.is_trusted(snapshot, consensus) && !holders.is_empty()).then_some((snapshot, holders))
         })
+    }
+
+    /// Returns whether a peer's snapshot may replace the local state. A local manifest counts toward its quorum even if
+    /// its chunks are unreadable.
+    fn is_trusted(&self, snapshot: SnapshotRef, consensus: &impl ConsensusView) -> bool {
+        let me = self.catalog.contains(snapshot).then(|| consensus.me());
+        let supporters: BTreeSet<Slot> = self.announcements.supporters(snapshot).chain(me).collect();
+        // Among f+1 Byzantine voters, a correct one has computed the snapshot.
+        let voters = supporters.iter().filter(|slot| consensus.is_voter(**slot)).count();
+        let is_vouched =
+            self.spec.genesis.fault_model == FaultModel::Byzantine && voters > consensus.config().liars_max();
+        // A chain that lacks blocks may not show the voters of the snapshot's time, but the local manifest does.
+        let local = self.catalog.complete_manifest(snapshot).filter(|_| consensus.is_recovering());
+        let had_quorum = local.is_some_and(|manifest| manifest.configuration.is_quorum(supporters.iter().copied()));
+        consensus.is_quorum(&supporters) || had_quorum || is_vouched || self.catalog.agreements().contains(&snapshot)
     }
 
     /// Drops the snapshots that are no longer needed.

@@ -1,10 +1,11 @@
 //! The work that the snapshot component does in a poll. The engine calls these methods in the order of this file.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use lockstep_consensus::Moment;
 use lockstep_machine::Executor;
-use lockstep_types::{FaultModel, Height, LogTime, SnapshotRef, planted};
+use lockstep_types::{FaultModel, Height, LogTime, Slot, SnapshotRef, planted};
 use lockstep_wal::Disk;
 
 use super::pace::{Progress, Turn};
@@ -52,7 +53,12 @@ impl Snapshots {
         let local = self.announceable();
         let has_no_source = health.needs_snapshot && !self.is_fetching() && self.fetchable(consensus).is_none();
         let wants_new = wants_new || has_no_source;
-        for (to, _) in consensus.config().members().filter(|(slot, _)| *slot != consensus.me()) {
+        let members = consensus.config().members().map(|(slot, _)| slot);
+        let mut receivers: BTreeSet<Slot> = members.filter(|slot| *slot != consensus.me()).collect();
+        if consensus.is_recovering() {
+            receivers.extend(self.known_peers(consensus));
+        }
+        for to in receivers {
             let lacks = |newest: &SnapshotRef| self.announcements.holders(*newest).all(|holder| holder != to);
             let wants_reply = health.needs_snapshot || local.last().is_some_and(lacks);
             if wants_reply || wants_new || audience == Audience::All {
@@ -89,7 +95,9 @@ impl Snapshots {
         self.server.observe_load(now, busy.filter(|_| !self.catalog.is_disk_tight()));
         let is_byzantine = self.spec.genesis.fault_model == FaultModel::Byzantine;
         let rate = self.options.serve_bytes_per_second.or(is_byzantine.then_some(BYZANTINE_BYTES_PER_SECOND));
-        self.server.serve(now, &self.catalog, health.fenced, rate, out);
+        let is_withheld = planted!("fenced-serves-nothing") && health.fenced;
+        let empty = is_withheld.then(super::Catalog::default);
+        self.server.serve(now, empty.as_ref().unwrap_or(&self.catalog), rate, out);
         if self.server.expire_idle(now) {
             self.prune();
         }
@@ -114,6 +122,10 @@ impl Snapshots {
         executor: Option<&Executor>,
         out: &mut Outbox,
     ) {
+        if self.catalog.has_unrecorded_agreement() {
+            self.sweeper.request();
+        }
+        self.fetch_damaged(now, consensus, out);
         self.fetcher.take_abandoned().for_each(|loading| out.start_job(Job::Discard(Box::new(loading))));
         if !self.sweeper.is_running() {
             self.advance_transfer(now, consensus, out);
@@ -178,8 +190,8 @@ impl Snapshots {
 
     /// Starts to repair damaged chunks from `state`, or only to reread them if it is `None`.
     ///
-    /// Normally the next snapshot repairs them. This is for the case that no snapshot is left to offer: on an idle
-    /// service, a lagging peer would wait for the next one indefinitely.
+    /// Normally a peer's copy or the next snapshot repairs them. This is for the case that no peer has one and no
+    /// snapshot is left to offer: on an idle service, a lagging peer would wait for the next one indefinitely.
     pub fn start_repair(
         &mut self,
         now: Moment,
@@ -191,6 +203,9 @@ impl Snapshots {
         let damaged = self.catalog.damaged_chunks();
         let is_busy = self.repairer.is_running() || self.writer.is_busy();
         if damaged.is_empty() || health.halted || is_busy || self.catalog.offer(log_base).is_some() {
+            return;
+        }
+        if !self.chunks.search.has_failed() {
             return;
         }
         let method = if state.is_some() { RepairMethod::FromState } else { RepairMethod::Reread };

@@ -41,6 +41,10 @@ pub(super) struct Server {
     next_at: Moment,
     /// The number of chunks that are being read.
     reads: usize,
+    /// Those among them that no manifest lists, such as the chunks of a lost one. Only the read reveals their size.
+    unlisted: Vec<Digest>,
+    /// The bytes of such chunks that have been sent. They count against the rate limit with the next reply.
+    uncharged_bytes: u64,
     /// The height of the snapshot that each peer is fetching, and the time at which that entry expires.
     fetching: BTreeMap<Slot, (Height, Moment)>,
     served: u64,
@@ -82,28 +86,27 @@ impl Server {
         }
     }
 
-    /// Serves queued requests as far as the rate limit allows. A fenced replica refuses them all.
-    pub fn serve(
-        &mut self,
-        now: Moment,
-        catalog: &Catalog,
-        is_fenced: bool,
-        bytes_per_second: Option<u64>,
-        out: &mut Outbox,
-    ) {
+    /// Serves queued requests as far as the rate limit allows.
+    ///
+    /// The condition of this replica and of its snapshots does not matter. A peer asks only for a digest that it has a
+    /// reason to trust, and verifies the reply.
+    pub fn serve(&mut self, now: Moment, catalog: &Catalog, bytes_per_second: Option<u64>, out: &mut Outbox) {
         while now >= self.next_at
             && self.reads < READS_MAX
             && let Some((to, digest)) = self.queue.pop_front()
         {
             // Manifests are served from memory, so a damaged manifest file does not matter.
-            let snapshot = catalog.intact().find(|snapshot| snapshot.reference.manifest == digest);
-            let manifest = snapshot.map(|snapshot| snapshot.encoded.clone());
-            let chunk_size = catalog.with_chunks().find_map(|snapshot| snapshot.chunk_bytes(digest));
-            let size = manifest.as_ref().map(|bytes| bytes.len() as u64).or(chunk_size.map(u64::from));
-            let Some(size) = size.filter(|_| !is_fenced) else {
-                out.send(to, PeerMessage::Chunk { digest, bytes: None });
-                continue;
-            };
+            let manifest = catalog.by_manifest(digest).map(|snapshot| snapshot.encoded.clone());
+            let listed_size = catalog.with_chunks().find_map(|snapshot| snapshot.chunk_bytes(digest));
+            let known_size = manifest.as_ref().map(|bytes| bytes.len() as u64).or(listed_size.map(u64::from));
+            if known_size.is_none() {
+                if !catalog.has_intact_chunk(digest) {
+                    out.send(to, PeerMessage::Chunk { digest, bytes: None });
+                    continue;
+                }
+                self.unlisted.push(digest);
+            }
+            let size = known_size.unwrap_or(0) + std::mem::take(&mut self.uncharged_bytes);
             self.record_activity(now, to, digest, catalog);
             let rate = bytes_per_second.into_iter().chain(self.is_yielding.then_some(YIELDING_BYTES_PER_SECOND)).min();
             self.next_at = now.plus(rate.map_or(0, |rate| size * 1_000_000 / rate.max(1)));
@@ -120,6 +123,10 @@ impl Server {
     /// Sends a chunk that a job has read, or a refusal if the read failed.
     pub fn send_chunk(&mut self, to: Slot, digest: Digest, bytes: Option<Bytes>, out: &mut Outbox) {
         self.reads -= 1;
+        if let Some(position) = self.unlisted.iter().position(|unlisted| *unlisted == digest) {
+            self.unlisted.swap_remove(position);
+            self.uncharged_bytes += bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
+        }
         self.served += u64::from(bytes.is_some());
         out.send(to, PeerMessage::Chunk { digest, bytes });
     }
@@ -167,11 +174,11 @@ mod tests {
     #[test]
     fn without_a_rate_limit_the_disk_sets_the_pace() {
         let ((mut server, catalog, mut out), now) = (flooded(), Moment::default());
-        server.serve(now, &catalog, false, None, &mut out);
+        server.serve(now, &catalog, None, &mut out);
         assert_eq!(out.take().jobs.len(), READS_MAX);
         assert!(server.deadline() > now, "waiting for the disk needs no timer");
         server.send_chunk(PEER, Digest::of(CHUNK), Some(CHUNK.into()), &mut out);
-        server.serve(now, &catalog, false, None, &mut out);
+        server.serve(now, &catalog, None, &mut out);
         assert_eq!(out.take().jobs.len(), 1);
     }
 
@@ -180,7 +187,7 @@ mod tests {
         for (busy, reads) in [(Some(80_000), 1), (Some(70_000), READS_MAX), (None, READS_MAX)] {
             let ((mut server, catalog, mut out), now) = (flooded(), Moment::default().plus(LOAD_PERIOD));
             server.observe_load(now, busy);
-            server.serve(now, &catalog, false, None, &mut out);
+            server.serve(now, &catalog, None, &mut out);
             assert_eq!(out.take().jobs.len(), reads, "{busy:?}");
         }
     }
@@ -188,7 +195,7 @@ mod tests {
     #[test]
     fn rate_limit_spaces_the_chunks() {
         let ((mut server, catalog, mut out), now) = (flooded(), Moment::default());
-        server.serve(now, &catalog, false, Some(10_000), &mut out);
+        server.serve(now, &catalog, Some(10_000), &mut out);
         assert_eq!((out.take().jobs.len(), server.deadline()), (1, now.plus(100_000)));
     }
 }

@@ -21,7 +21,7 @@ use crate::log::{BaseKind, Bases};
 use crate::output::Outbox;
 use crate::parallel::join;
 use crate::snapshot_files::manifest::{self, Chunk, Manifest, Snapshot};
-use crate::snapshot_files::{Loading, MachineSpec, SnapshotError, inventory, with_context};
+use crate::snapshot_files::{Loading, MachineSpec, SnapshotError, agreed, inventory, with_context};
 
 /// The bytes after which a verification job ends. The limit bounds the delay for other jobs.
 const VERIFY_BYTES_PER_JOB: u64 = 1 << 20;
@@ -62,6 +62,7 @@ impl Snapshots {
             fetcher: Default::default(),
             base_fetch: Default::default(),
             repairer: Default::default(),
+            chunks: Default::default(),
             sweeper: Default::default(),
             pins: Vec::new(),
             holds: super::Holds::default(),
@@ -70,6 +71,8 @@ impl Snapshots {
             unreported: Vec::new(),
         };
         snapshots.catalog.add_loose(files.iter().filter_map(|file| manifest::chunk_digest(file)));
+        let agreements = agreed::load(disk).map_err(|damage| snapshots.unreported.push(damage)).ok();
+        snapshots.catalog.set_agreements(agreements.filter(|_| !lockstep_types::planted!("agreement-forgotten")));
         snapshots.read_manifests(disk, files, fence)?;
         snapshots.check_inventory(disk, files, started_before);
         Ok(snapshots)
@@ -118,7 +121,7 @@ impl Snapshots {
 
     fn record_lost_manifest(&mut self, file: &str, error: &SnapshotError) {
         if let Some(height) = manifest::height_of(file) {
-            self.catalog.record_lost_manifest(height);
+            self.catalog.record_lost_manifest(file, height);
         }
         self.record_damage(error);
     }
@@ -192,8 +195,8 @@ impl Snapshots {
     /// Drops the newest snapshot because the log does not reach it.
     ///
     /// Either the process stopped between installing the snapshot and recording it in the log, or the log is damaged.
-    /// In the second case, `set_aside` keeps the snapshot's files until log recovery ends. In both cases a later fetch
-    /// can reuse its chunks.
+    /// In the second case, `set_aside` keeps the snapshot until the log is repaired. In both cases a later fetch can
+    /// reuse its chunks.
     pub fn drop_newest(&mut self, set_aside: bool) {
         self.catalog.drop_newest(set_aside);
         self.sweeper.request();
@@ -201,9 +204,9 @@ impl Snapshots {
 
     /// Records the base that the log was opened with. Returns its snapshot if that can be offered to peers.
     ///
-    /// Agreement is not persisted, but the log base implies it, because only agreed snapshots are installed or used for
-    /// compaction. A replica can therefore offer this snapshot even if all replicas have restarted or the others that
-    /// agreed are gone.
+    /// The list of agreed snapshots may be outdated or lost, but the log base implies agreement too, because only
+    /// agreed snapshots are installed or used for compaction. A replica can therefore offer this snapshot even if the
+    /// others that agreed are gone.
     ///
     /// If a lower manifest is lost, the log may have been compacted for that one, and this one only stands in for it.
     /// The inventory shows such a loss, and then keeps a mark until a quorum has announced the snapshot. Without the
@@ -215,7 +218,7 @@ impl Snapshots {
         let mark = inventory::stand_in_mark(base.height);
         let is_unmarked = self.listed_at_start.take().is_some_and(|listed| !listed.contains(&mark));
         let agreed = base_kind == BaseKind::Logged && is_unmarked && !self.catalog.lost_manifest_up_to(base.height);
-        self.catalog.set_base_agreed(base, agreed)
+        self.catalog.set_base(base, agreed)
     }
 
     /// Adds all manifests and the mark to the inventory. This must wait until startup knows that no newer release owns
@@ -235,14 +238,17 @@ impl Snapshots {
         let was_read =
             |chunk| self.catalog.damaged_chunks().contains(&chunk) || loaded.is_some_and(|loaded| loaded.has(chunk));
         let all = self.catalog.with_chunks().flat_map(|snapshot| &snapshot.manifest.chunks);
-        let unread: BTreeSet<Chunk> = all.filter(|chunk| !was_read(chunk.digest)).copied().collect();
+        let mut unread: BTreeSet<Chunk> = all.filter(|chunk| !was_read(chunk.digest)).copied().collect();
+        // A fetch of their snapshot reuses these chunks, and would need one attempt for each that is damaged.
+        let assumed_bytes = VERIFY_BYTES_PER_JOB as u32 / 4;
+        unread.extend(self.catalog.unlisted_chunks().map(|digest| Chunk { digest, bytes: assumed_bytes }));
         self.verify_next(unread.into_iter().collect(), out);
     }
 
     /// Handles the result of a verification job and starts the next one.
     pub fn on_verified(&mut self, damaged: &[SnapshotError], rest: Vec<Chunk>, out: &mut Outbox) {
         for error in damaged {
-            if error.damaged_chunk().is_some_and(|chunk| self.catalog.uses_chunk(chunk)) {
+            if error.damaged_chunk().is_some_and(|chunk| self.catalog.keeps_chunk(chunk)) {
                 self.record_damage(error);
             } else {
                 // The snapshot has been dropped, so there is nothing to repair. The disk has still lost data.
@@ -258,7 +264,7 @@ impl Snapshots {
         while bytes < VERIFY_BYTES_PER_JOB
             && let Some(chunk) = rest.pop()
         {
-            if self.catalog.uses_chunk(chunk.digest) {
+            if self.catalog.keeps_chunk(chunk.digest) {
                 bytes += u64::from(chunk.bytes);
                 chunks.push(chunk.digest);
             }

@@ -63,12 +63,10 @@ fn has_saved_ballots(group: &Group) -> bool {
 #[test]
 fn damage_to_an_old_block_in_two_logs_does_not_stop_the_service() {
     let (mut group, _) = start();
-    for _ in 0..2 {
-        restart_with_damage(&mut group, OLD);
-        assert_eq!(group.version(3), 3);
-        assert_eq!(group.version(1), 3);
-        group.until("the recovery has ended", |group| !has_saved_ballots(group));
-    }
+    restart_with_damage(&mut group, OLD);
+    assert_eq!(group.version(3), 3);
+    assert_eq!(group.version(1), 3);
+    group.until("the recovery has ended", |group| !has_saved_ballots(group));
 }
 
 #[test]
@@ -106,10 +104,28 @@ fn block_that_only_the_damaged_logs_have_decided_is_kept() {
 }
 
 #[test]
-fn voters_whose_latest_ballots_are_damaged_stay_silent() {
+fn intact_ballots_for_a_damaged_proposal_still_count() {
     let (mut group, mut session) = start();
     lock(&mut group, &mut session);
     restart_with_damage(&mut group, NEW);
+    assert!(!has_saved_ballots(&group));
+    assert_eq!(group.version(3), 4);
+}
+
+#[test]
+fn voters_whose_latest_ballots_are_damaged_stay_silent() {
+    let (mut group, mut session) = start();
+    lock(&mut group, &mut session);
+    (1..=4).for_each(|number| group.down(number));
+    for number in 1..=2 {
+        let file = group.folder(number).join(lockstep_wal::segment_file(1));
+        let mut bytes = fs::read(&file).unwrap();
+        let last_batch = bytes.chunks_mut(4096).rfind(|block| block.starts_with(b"LSTEPBAT")).unwrap();
+        last_batch.fill(0);
+        fs::write(file, bytes).unwrap();
+    }
+    group.byzantine.drops = None;
+    (1..=4).for_each(|number| group.up(number));
     assert!(!has_saved_ballots(&group));
     group.run_for_ms(2_000);
     assert!(is_silent(&group));

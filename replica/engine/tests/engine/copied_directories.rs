@@ -14,6 +14,7 @@ use crate::group::byzantine::ADMIN;
 use crate::group::divergence::put;
 use crate::group::volume::Condition;
 use crate::group::{Group, slot};
+use crate::piece_repair::damage_log;
 
 /// Copies the files of a replica, and returns the directory of the copy.
 fn copy_files(group: &Group, replica: u32) -> PathBuf {
@@ -117,6 +118,14 @@ fn old_copy_elects_no_leader_that_lacks_a_write() {
         assert!(has_key(&mut group, next, &format!("late {}", writes - 1)));
         assert_eq!(lost_files(&group, leader), [""; 0]);
     }
+}
+
+#[test]
+fn old_copy_does_not_trust_the_head_of_a_damaged_log() {
+    let AfterRestore { mut group, leader, .. } = after_restore(3, 1, NO_SNAPSHOTS);
+    damage_log(&group, leader, "late 0");
+    (1..=3).for_each(|replica| group.up(replica));
+    assert_no_leader(&mut group, &[1, 2, 3]);
 }
 
 #[test]
@@ -293,6 +302,17 @@ fn replaced_writes_are_kept_and_reported_until_their_file_is_deleted() {
     assert_eq!(lost_files(&group, leader), [&*name]);
     fs::remove_file(group.folder(leader).join(name)).unwrap();
     group.until("the report ends", |group| lost_files(group, leader).is_empty());
+}
+
+#[test]
+fn replaced_writes_above_a_damaged_block_are_kept() {
+    let mut after = after_restore(3, 10, NO_SNAPSHOTS);
+    lose_writes(&mut after, 1);
+    let AfterRestore { mut group, leader, .. } = after;
+    damage_log(&group, leader, "late 0");
+    group.up(leader);
+    let (_, text) = kept_blocks(&mut group, leader);
+    assert!((1..10).all(|number| text.contains(&format!("late {number}"))), "{text}");
 }
 
 #[test]

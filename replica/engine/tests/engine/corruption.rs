@@ -17,8 +17,8 @@ use std::path::Path;
 
 use crate::group::{Group, divergence, slot};
 use lockstep_engine::log::reservation;
-use lockstep_engine::snapshot_files::inventory;
 use lockstep_engine::snapshot_files::manifest::{Manifest, chunk_digest, chunk_file, is_manifest};
+use lockstep_engine::snapshot_files::{agreed, inventory};
 use lockstep_engine::{Answer, EngineOptions, Operation, StateDoubt, Token, damage, sealed};
 use lockstep_types::Digest;
 use lockstep_types::kv::{KvReply, KvRequest, Versioned};
@@ -202,7 +202,9 @@ fn damage_to_any_file_is_reported_and_repaired() {
         let file = &files[random.random_range(0..files.len())];
         let how = DAMAGES[random.random_range(0..DAMAGES.len())];
         let path = group.folder(victim).join(file);
-        if damage(&path, how, &mut random) {
+        // A replica can run without this file, and has none until its first agreement, so it reports no loss.
+        let is_optional = file == agreed::FILE && matches!(how, Damage::Removed);
+        if !is_optional && damage(&path, how, &mut random) {
             let what = format!("number {done}, {how:?} of {file} on r{victim}");
             recover(&mut group, victim, &written).unwrap_or_else(|reason| panic!("{what}: {reason}"));
             // The findings of the last job are reported by the next poll.
@@ -228,7 +230,7 @@ fn damage_to_any_file_is_reported_and_repaired() {
     for (kind, count) in &tally {
         println!("{kind}: {count} reported and repaired");
     }
-    let kinds = ["chunk", "identity", "inventory", "rounds", "snapshot", "wal"];
+    let kinds = ["agreed", "chunk", "identity", "inventory", "rounds", "snapshot", "wal"];
     assert!(count < DEFAULT_COUNT || tally.keys().eq(kinds), "not all of {kinds:?} were damaged");
 }
 

@@ -13,13 +13,24 @@ use lockstep_types::Change;
 use lockstep_types::kv::KvReply;
 use lockstep_wal::{FileDisk, is_segment};
 
-/// Flips a bit in the last batch of a stopped replica's log.
+/// Flips a bit in the last block of a stopped replica's log.
 fn damage_last_batch(group: &Group, number: u32) {
     let file = group.files(number, is_segment).into_iter().next().expect("one segment is in use");
     let path = group.folder(number).join(file);
     let mut bytes = fs::read(&path).unwrap();
     let last = bytes.chunks(4096).rposition(|block| block.starts_with(b"LSTEPBAT")).expect("there is a batch");
-    bytes[last * 4096 + 150] ^= 1;
+    let batch = &mut bytes[last * 4096..];
+    let len = u32::from_le_bytes(batch[32..36].try_into().unwrap());
+    batch[len as usize - 1] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
+/// Also flips a bit in each sync marker, so that the log has no known end and its segment is quarantined.
+fn damage_last_batch_and_marker(group: &Group, number: u32) {
+    damage_last_batch(group, number);
+    let path = group.folder(number).join(&group.files(number, is_segment)[0]);
+    let mut bytes = fs::read(&path).unwrap();
+    bytes.chunks_mut(4096).filter(|block| block.starts_with(b"LSTEPIDN")).for_each(|marker| marker[80] ^= 1);
     fs::write(path, bytes).unwrap();
 }
 
@@ -29,14 +40,14 @@ fn is_recovering(group: &Group, number: u32) -> bool {
 
 /// Returns a group of three in which one replica has just started with a corrupt log. Also returns that replica and its
 /// status before the damage.
-fn start_recovery() -> (Group, u32, Status) {
+fn start_recovery(damage: impl FnOnce(&Group, u32)) -> (Group, u32, Status) {
     let mut group = Group::start(3);
     group.write(3);
     group.until_quiescent();
     let victim = group.follower();
     let before = group.status(victim);
     group.down(victim);
-    damage_last_batch(&group, victim);
+    damage(&group, victim);
     group.up(victim);
     (group, victim, before)
 }
@@ -49,9 +60,8 @@ fn until_recovered(group: &mut Group, victim: u32) {
 
 #[test]
 fn corrupt_log_is_recovered_from_peers() {
-    let (mut group, victim, before) = start_recovery();
-    assert!(group.status(victim).head < before.head, "the last batch is gone");
-    assert_eq!(group.files(victim, is_quarantined).len(), 1, "the corrupt segment is quarantined");
+    let (mut group, victim, before) = start_recovery(damage_last_batch);
+    assert!(group.status(victim).head < before.head, "the last block is gone");
     group.until_quiescent();
     let after = group.status(victim);
     assert!(after.head >= before.head && group.hosts[&slot(victim)].retired.is_none());
@@ -61,7 +71,7 @@ fn corrupt_log_is_recovered_from_peers() {
 
 #[test]
 fn failed_quarantine_removal_is_retried() {
-    let (mut group, victim, _) = start_recovery();
+    let (mut group, victim, _) = start_recovery(damage_last_batch_and_marker);
     group.set_disk(victim, Condition::FailsOn(is_quarantined));
     group.until("the removal fails", |group| group.status(victim).snapshots.last_error.is_some());
     assert!(is_recovering(&group, victim));
@@ -72,7 +82,7 @@ fn failed_quarantine_removal_is_retried() {
 #[test]
 fn quarantine_is_removed_to_fit_fetched_snapshot() {
     let (mut group, laggard) = with_laggard();
-    damage_last_batch(&group, laggard);
+    damage_last_batch_and_marker(&group, laggard);
     group.up(laggard);
     assert_eq!(group.files(laggard, is_quarantined).len(), 1);
     group.set_disk(laggard, Condition::FullUntilQuarantineRemoved);
@@ -82,7 +92,7 @@ fn quarantine_is_removed_to_fit_fetched_snapshot() {
 
 #[test]
 fn quarantine_is_removed_to_fit_recovery_target() {
-    let (mut group, victim, _) = start_recovery();
+    let (mut group, victim, _) = start_recovery(damage_last_batch_and_marker);
     group.down(victim);
     group.set_disk(victim, Condition::FullUntilQuarantineRemoved);
     group.up(victim);
@@ -289,12 +299,12 @@ fn leader_offers_snapshot_in_place_of_unreadable_block() {
 #[test]
 fn corrupt_recovery_target_is_reported_and_its_copy_used() {
     for file in ["owed", "owed.copy"] {
-        let (mut group, victim, _) = start_recovery();
+        let (mut group, victim, _) = start_recovery(damage_last_batch);
         group.down(victim);
         fs::write(group.folder(victim).join(file), b"rot").unwrap();
         group.up(victim);
         group.until_quiescent();
-        assert_eq!(group.reported(victim), [file]);
+        assert_eq!(group.reported(victim), [file, "wal-000000000001.log"]);
         group.write(1);
         until_recovered(&mut group, victim);
     }

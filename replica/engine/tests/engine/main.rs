@@ -23,6 +23,7 @@ mod leadership;
 mod log;
 mod log_recovery;
 mod newer_format;
+mod piece_repair;
 mod quota;
 mod readiness;
 mod rebuilding;

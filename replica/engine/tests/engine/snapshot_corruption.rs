@@ -107,13 +107,27 @@ fn chunk_repair_is_retried_once_there_is_space() {
 }
 
 #[test]
-fn damage_found_while_serving_triggers_new_snapshot() {
+fn damage_found_while_serving_is_repaired_by_a_peer() {
+    let mut group = Group::start(3);
+    group.write(60);
+    group.until_quiescent();
+    let before = group.status(1).snapshots.newest;
+    let (digest, _) = corrupt_newest(&group, 1);
+    group.deliver(1, Event::Peer { from: slot(2), epoch: Epoch::FIRST, message: PeerMessage::FetchChunk { digest } });
+    let path = group.folder(1).join(chunk_file(digest));
+    group.until("the chunk is intact", |_| Digest::of(&fs::read(&path).unwrap()) == digest);
+    group.run_for_ms(20_000);
+    assert_eq!(group.status(1).snapshots.agreed, before, "no new snapshot is needed");
+}
+
+#[test]
+fn chunk_that_no_peer_has_triggers_new_snapshot() {
     let mut group = Group::start(3);
     group.write(60);
     group.until_quiescent();
     let damaged = group.status(1).snapshots.newest;
-    // The older snapshot can still be offered, so no chunk is repaired. No client writes either.
-    let (digest, _) = corrupt_newest(&group, 1);
+    // The older snapshot can still be offered, so no chunk is repaired from the state. No client writes either.
+    let [(digest, _), ..] = [1, 2, 3].map(|number| corrupt_newest(&group, number));
     group.deliver(1, Event::Peer { from: slot(2), epoch: Epoch::FIRST, message: PeerMessage::FetchChunk { digest } });
     group.until("a newer snapshot is agreed on", |group| group.status(1).snapshots.agreed > damaged);
 }

@@ -4,8 +4,8 @@ use std::fs;
 
 use crate::group::volume::Condition;
 use crate::group::{Group, slot, with_laggard};
-use lockstep_engine::snapshot_files::inventory;
 use lockstep_engine::snapshot_files::manifest::{Snapshot, is_manifest};
+use lockstep_engine::snapshot_files::{agreed, inventory};
 use lockstep_engine::{EngineOptions, Event, Job, JobDone, PeerMessage, SnapshotError};
 use lockstep_types::{Epoch, Height};
 
@@ -115,6 +115,8 @@ fn block_of_an_interrupted_installation_is_logged_before_it_is_acknowledged() {
     for file in group.files(laggard, is_manifest).iter().rev().skip(1) {
         fs::remove_file(group.folder(laggard).join(file)).unwrap();
     }
+    // A replica that knows of the loss would recover its log instead.
+    fs::remove_file(group.folder(laggard).join(inventory::FILE)).unwrap();
 
     let head = group.status(leader).head;
     let acknowledged = |group: &Group| group.status(leader).members[laggard as usize - 1].acknowledged;
@@ -255,21 +257,27 @@ fn stopped_with_compacted_log() -> (Group, Option<Height>, Height) {
 
 fn check_loss_of_oldest_manifest(lose: fn(std::path::PathBuf) -> std::io::Result<()>) {
     let (mut group, newest, base) = stopped_with_compacted_log();
-    // The log was compacted up to this snapshot, which implies that a quorum agreed on it.
+    group.up(1);
+    assert_eq!(group.status(1).snapshots.agreed, newest);
+    group.down(1);
+    // Without the list, the compaction of the log up to a snapshot still implies that a quorum agreed on it.
+    fs::remove_file(group.folder(1).join(agreed::FILE)).unwrap();
     group.up(1);
     assert_eq!(group.status(1).snapshots.agreed, Some(base));
     group.down(1);
     lose(group.folder(1).join(&group.files(1, is_manifest)[0])).unwrap();
+    let knows_of_loss = group.folder(1).join(inventory::FILE).exists();
     for start in 0..4 {
         group.down(1);
         if start == 3 {
-            // The mark is lost with it.
+            // The record of the loss is lost with it.
             fs::remove_file(group.folder(1).join(inventory::FILE)).unwrap();
         }
         group.up(1);
-        let snapshots = group.status(1).snapshots;
-        assert_eq!((snapshots.newest, snapshots.agreed, Some(snapshots.log_begins_above)), (newest, None, newest));
-        // A failed write makes the replica remove what is left of the lost manifest.
+        assert_eq!(group.status(1).snapshots.agreed, None);
+        // A replica that knows of the loss keeps the blocks between the two snapshots for its peers.
+        assert!(!knows_of_loss || start == 3 || group.status(1).snapshots.log_begins_above == Height::ZERO);
+        // A failed write makes the replica remove the files that it does not need.
         let error = SnapshotError::Missing { file: "a chunk".to_owned() };
         group.deliver(1, Event::Job(JobDone::NotTaken(error)));
         (0..100).for_each(|_| group.turn());

@@ -88,7 +88,7 @@ fn corrupt_shared_chunk_fences_replica_until_restored() {
     assert_eq!(group.ask(diverged, read), Answer::Refused(Refusal::Fenced));
     group.until("the state is restored", |group| is_restored(group, diverged));
     assert_eq!(group.status(diverged).snapshots.log_begins_above, fenced.snapshots.log_begins_above, "the log is kept");
-    assert_eq!(group.status(diverged).snapshots.counters.installed, 1);
+    assert_eq!(group.status(diverged).snapshots.counters.installed, 0, "only the chunk is fetched");
     assert_eq!(group.status(diverged).divergences.rebuilds, 1);
     group.write_values(10, 1 << 19);
     group.until_quiescent();
@@ -187,7 +187,7 @@ fn stateless_replicas_are_restored_in_idle_service() {
     group.until_equal();
     let head = group.status(3).head;
     (0..60_000).for_each(|_| group.turn());
-    assert_eq!(group.status(3).head, head.next(), "exactly one more snapshot is requested, to replace the damaged one");
+    assert_eq!(group.status(3).head, head, "the repaired snapshots need no replacement");
 }
 
 #[test]
@@ -316,7 +316,7 @@ fn replica_restored_after_start_serves_laggard() {
 }
 
 #[test]
-fn stateless_replica_falls_back_to_another_source() {
+fn stateless_replica_does_not_wait_for_the_holder_of_the_newest_snapshot() {
     let mut group = group();
     let diverged = group.follower();
     let (gone, living) = group.leader_and_other(diverged);
@@ -330,5 +330,5 @@ fn stateless_replica_falls_back_to_another_source() {
     let message = PeerMessage::Snapshots { kept, wants_reply: false, wants_snapshot: false };
     group.deliver(diverged, Event::Peer { from: slot(gone), epoch: Epoch::FIRST, message });
     group.until("the state is restored", |group| is_restored(group, diverged));
-    assert_eq!(group.status(diverged).snapshots.counters.not_installed, 1, "the newest snapshot was tried once");
+    assert_eq!(group.status(diverged).snapshots.counters.not_installed, 0, "the living peer has the damaged chunk");
 }

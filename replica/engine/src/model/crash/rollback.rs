@@ -90,6 +90,12 @@ impl Crash {
         }
     }
 
+    /// Examines the detached blocks before the log forgets them.
+    pub fn check_detached(&mut self, now: Moment, log: &Log<impl Disk>) {
+        let replaced = log.replaced_detached(self.consensus.chain());
+        self.lost_blocks.on_detached_replaced(now, replaced, self.rollback.doubt());
+    }
+
     /// Examines the log before the snapshot of `block` replaces it.
     pub fn check_dropped(&mut self, block: BlockRef, log: &Log<impl Disk>) {
         self.lost_blocks.on_installing(block, self.rollback.doubt(), &self.consensus, log);

@@ -20,7 +20,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use lockstep_consensus::{FetchRefusal, Message, Moment};
+use lockstep_consensus::{FetchRefusal, Message, Moment, ROUNDS_AHEAD};
 use lockstep_types::{Block, BlockRef, Height, Slot, planted};
 use lockstep_wal::Disk;
 
@@ -120,7 +120,19 @@ impl LostBlocks {
         doubt: Option<Doubt>,
         log: &Log<impl Disk>,
     ) {
-        let blocks = read_blocks(heights, log);
+        self.on_replaced(now, read_blocks(heights, log), doubt);
+    }
+
+    /// Takes the blocks that damage had cut off from the chain, and that another chain has replaced since.
+    pub fn on_detached_replaced(&mut self, now: Moment, blocks: impl Iterator<Item = Block>, doubt: Option<Doubt>) {
+        let blocks = collect_bounded(blocks);
+        let Some(last) = blocks.last().map(Block::reference) else { return };
+        // A doubt ends at the head of the chain, which lacked these blocks.
+        let doubt = doubt.map(|doubt| Doubt { upto: doubt.upto.max(last.rank()), ..doubt });
+        self.on_replaced(now, blocks, doubt);
+    }
+
+    fn on_replaced(&mut self, now: Moment, blocks: Vec<Block>, doubt: Option<Doubt>) {
         if blocks.iter().any(|block| self.may_be_acknowledged(block.reference(), doubt)) {
             self.keep(blocks);
         } else {
@@ -162,7 +174,12 @@ impl LostBlocks {
     pub fn shows_fork(&mut self, message: &Message, consensus: &impl ConsensusView) -> bool {
         let own = consensus.committed();
         match message {
-            Message::Propose { committed, .. } | Message::Heartbeat { committed, .. } => {
+            Message::Propose { view, committed, .. } | Message::Heartbeat { view, committed, .. } => {
+                // A deposed leader may be the one whose chain the service has left. It must not stop the others.
+                let current = consensus.view();
+                if *view < current || view.round > current.round.saturating_add(ROUNDS_AHEAD) {
+                    return false;
+                }
                 let differs = || consensus.chain().at(committed.height).is_some_and(|block| block != *committed);
                 committed.height <= own.height && (committed.view > own.view || differs())
             }
@@ -236,18 +253,21 @@ impl LostBlocks {
 
 /// Reads blocks up to [`KEPT_BYTES_MAX`]. A damaged block is left out.
 fn read_blocks(heights: RangeInclusive<Height>, log: &Log<impl Disk>) -> Vec<Block> {
-    let mut blocks = Vec::new();
+    let heights = (heights.start().get()..=heights.end().get()).map(Height::new);
+    collect_bounded(heights.filter_map(|height| log.block(height).ok()))
+}
+
+fn collect_bounded(blocks: impl Iterator<Item = Block>) -> Vec<Block> {
+    let mut collected = Vec::new();
     let mut bytes = 0;
-    for height in heights.start().get()..=heights.end().get() {
+    for block in blocks {
+        bytes += block.body().len();
+        collected.push(block);
         if bytes >= KEPT_BYTES_MAX {
             break;
         }
-        if let Ok(block) = log.block(Height::new(height)) {
-            bytes += block.body().len();
-            blocks.push(block);
-        }
     }
-    blocks
+    collected
 }
 
 /// Returns the highest block of the head's view that a quorum had before any of them voted for a later view. Every

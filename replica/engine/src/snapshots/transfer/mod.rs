@@ -116,7 +116,7 @@ pub(super) enum TransferStep {
 }
 
 impl Transfer {
-    /// Starts to fetch `snapshot` from `peers`, which must not be empty.
+    /// Starts to fetch `snapshot` from `peers`.
     pub fn new(snapshot: SnapshotRef, service: ServiceId, peers: impl IntoIterator<Item = Slot>, timeout: u64) -> Self {
         Transfer {
             snapshot,
@@ -232,13 +232,7 @@ impl Transfer {
         match &mut self.stage {
             Stage::Manifest { requested } => match Manifest::decode(bytes) {
                 Ok(manifest) if manifest.service == self.service && manifest.block == self.snapshot.block => {
-                    self.stage = Stage::Chunks {
-                        missing: Missing::new(&manifest.chunks, is_on_disk),
-                        manifest: Arc::new(manifest),
-                        requested: BTreeMap::new(),
-                        arrived: Vec::new(),
-                        storing: BTreeSet::new(),
-                    };
+                    self.on_manifest(manifest, is_on_disk);
                 }
                 // The manifest matches the offered digest, so every peer would send the same invalid bytes.
                 Ok(_) | Err(_) => {
@@ -254,6 +248,17 @@ impl Transfer {
                 }
             }
         }
+    }
+
+    /// Moves on to the chunks of the snapshot's manifest. `is_on_disk` tells which of them need not be fetched.
+    pub fn on_manifest(&mut self, manifest: Manifest, is_on_disk: impl Fn(Digest) -> bool) {
+        self.stage = Stage::Chunks {
+            missing: Missing::new(&manifest.chunks, is_on_disk),
+            manifest: Arc::new(manifest),
+            requested: BTreeMap::new(),
+            arrived: Vec::new(),
+            storing: BTreeSet::new(),
+        };
     }
 
     /// Records that chunks have been written.

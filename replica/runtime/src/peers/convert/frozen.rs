@@ -193,6 +193,14 @@ fn version_7_messages_decode() {
     let [sent, echo, marker] = [300, 200, 100].map(lockstep_consensus::Moment::from_micros);
     let probe = lockstep_engine::Probe { sent, echo: Some(echo), marker, lag: 50, health: None };
     frozen.check("probe", &(EPOCH, PeerMessage::Probe(probe)), to_wire, from_wire);
+    frozen.check("marker", &(EPOCH, PeerMessage::Marker { sent, padding: "pad".into() }), to_wire, from_wire);
+    frozen.finish();
+}
+
+#[test]
+fn version_9_messages_decode() {
+    let frozen = Fixtures::of("v9", "peer");
+    let [sent, echo, marker] = [300, 200, 100].map(lockstep_consensus::Moment::from_micros);
     let health = lockstep_engine::HealthReport {
         disk: 1,
         execution: 2,
@@ -203,8 +211,18 @@ fn version_7_messages_decode() {
         block_time: Some(0),
         unheard: lockstep_engine::VoterSet(8),
     };
-    let probe = lockstep_engine::Probe { health: Some(health), ..probe };
-    frozen.check("probe-with-health", &(EPOCH, PeerMessage::Probe(probe)), to_wire, from_wire);
-    frozen.check("marker", &(EPOCH, PeerMessage::Marker { sent, padding: "pad".into() }), to_wire, from_wire);
+    let probe = lockstep_engine::Probe { sent, echo: Some(echo), marker, lag: 50, health: Some(health) };
+    let hash = block().hash();
+    let bytes = Bytes::from(block().encode_parts().concat());
+    let messages = [
+        ("probe-with-health", PeerMessage::Probe(probe)),
+        ("fetch-block", PeerMessage::FetchBlock { height: Height::new(17), hash }),
+        ("block", PeerMessage::Block { hash, bytes: Some(bytes) }),
+        ("block-missing", PeerMessage::Block { hash, bytes: None }),
+        ("offer", PeerMessage::Offer { kept: Vec::new(), agreed: vec![snapshot()] }),
+    ];
+    for (name, message) in messages {
+        frozen.check(name, &(EPOCH, message), to_wire, from_wire);
+    }
     frozen.finish();
 }

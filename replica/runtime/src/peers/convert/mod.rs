@@ -35,7 +35,12 @@ pub(crate) fn encode(outgoing: Outgoing) -> v1::PeerMessage {
         }
         PeerMessage::Snapshots { kept, wants_reply: asks, wants_snapshot: lacks } => {
             let kept = kept.into_iter().map(encode_snapshot).collect();
-            peer_message::Message::Snapshots(v1::Snapshots { kept, asks, lacks })
+            peer_message::Message::Snapshots(v1::Snapshots { kept, asks, lacks, agreed: Vec::new() })
+        }
+        PeerMessage::Offer { kept, agreed } => {
+            let kept = kept.into_iter().map(encode_snapshot).collect();
+            let agreed = agreed.into_iter().map(encode_snapshot).collect();
+            peer_message::Message::Snapshots(v1::Snapshots { kept, asks: false, lacks: false, agreed })
         }
         PeerMessage::FetchChunk { digest } => {
             peer_message::Message::FetchChunk(v1::FetchChunk { digest: digest_bytes(&digest), block_height: 0 })
@@ -361,6 +366,10 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
         }
         peer_message::Message::Snapshots(snapshots) => {
             let kept = snapshots.kept.into_iter().map(|kept| decode_snapshot(Some(kept))).collect::<Result<_, _>>()?;
+            if !snapshots.agreed.is_empty() {
+                let agreed = snapshots.agreed.into_iter().map(|agreed| decode_snapshot(Some(agreed)));
+                return Ok(PeerMessage::Offer { kept, agreed: agreed.collect::<Result<_, _>>()? });
+            }
             return Ok(PeerMessage::Snapshots { kept, wants_reply: snapshots.asks, wants_snapshot: snapshots.lacks });
         }
         peer_message::Message::FetchChunk(fetch) if fetch.block_height > 0 => {

@@ -1,0 +1,161 @@
+//! Fetches the blocks that the log has lost from any peer, and serves intact blocks to peers that do the same.
+//!
+//! A block is lost in one of two ways:
+//!
+//! - The start found a gap. The chain then ends below the gap, and the log names the highest block that it lacks. Each
+//!   fetched block names its parent, until the detached blocks join the chain again.
+//! - A read failed while the replica was running. The block is on the chain, which has its hash.
+//!
+//! Either way the hash is known, so the block needs no quorum and no leader. A replica serves every block that it can
+//! read, also while it is recovering or fenced. Replicas whose logs are all damaged can therefore repair each other
+//! (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", 2018).
+//!
+//! Unlike in that paper, a replica never drops a lost block because a quorum has not seen it. That quorum elects a
+//! leader without this replica, and the new leader's first block outranks the lost one.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use lockstep_consensus::Moment;
+use lockstep_types::{Digest, Height, Slot};
+
+use crate::jobs::Job;
+use crate::log::copies::{BlockCopy, BlockId};
+use crate::message::PeerMessage;
+use crate::output::{NEVER, Outbox};
+use crate::search::{IN_FLIGHT, Search};
+
+/// The rate at which each peer is served. It bounds the reads that a faulty one can cause.
+const SERVE_BYTES_PER_SECOND: u64 = 16 << 20;
+/// The bytes that each request counts in addition to its block.
+const REQUEST_BYTES: u64 = 4096;
+
+/// The microseconds between two attempts to get a snapshot in place of a block that no peer has.
+const SNAPSHOT_INTERVAL: u64 = 500_000;
+
+/// The requests of one peer.
+#[derive(Debug, Default)]
+struct Requests {
+    queue: VecDeque<BlockId>,
+    /// The earliest time for the next reply.
+    next_at: Moment,
+}
+
+/// The component that repairs single blocks.
+#[derive(Debug, Default)]
+pub(crate) struct BlockRepair {
+    pub search: Search,
+    /// Whether a job is looking for the lost blocks of a damaged segment.
+    pub is_examining: bool,
+    /// The block that separates the detached blocks from the chain.
+    missing: Option<BlockId>,
+    /// When to try a snapshot that covers that block, once all peers have been asked for it.
+    snapshot_due: Option<Moment>,
+    /// The blocks of the chain that cannot be read.
+    unreadable: BTreeSet<BlockId>,
+    /// The blocks that have arrived and are being written.
+    storing: BTreeSet<Digest>,
+    requests: BTreeMap<Slot, Requests>,
+}
+
+// Fetching.
+impl BlockRepair {
+    /// Sets the highest block that the chain lacks.
+    #[inline]
+    pub fn set_missing(&mut self, missing: Option<BlockId>) {
+        if std::mem::replace(&mut self.missing, missing) != missing {
+            self.snapshot_due = None;
+            self.search.wake();
+        }
+    }
+
+    pub fn add_unreadable(&mut self, block: BlockId) {
+        if self.unreadable.insert(block) {
+            self.search.wake();
+        }
+    }
+
+    /// Returns the height of a block, if it is wanted.
+    pub fn wanted_height(&self, hash: Digest) -> Option<Height> {
+        if !self.search.wants(hash) {
+            return None;
+        }
+        self.missing.iter().chain(&self.unreadable).find(|block| block.hash == hash).map(|block| block.height)
+    }
+
+    /// Sends the requests that are due. `is_on_chain` tells which unreadable blocks are still needed.
+    pub fn fetch(
+        &mut self,
+        now: Moment,
+        is_on_chain: impl Fn(BlockId) -> bool,
+        members: BTreeSet<Slot>,
+        out: &mut Outbox,
+    ) {
+        self.unreadable.retain(|block| is_on_chain(*block));
+        let lost = self.missing.iter().chain(&self.unreadable).filter(|block| !self.storing.contains(&block.hash));
+        let heights: BTreeMap<Digest, Height> = lost.map(|block| (block.hash, block.height)).collect();
+        let steps = self.search.poll(now, &heights.keys().copied().collect(), members);
+        for (peer, hash) in steps.requests {
+            out.send(peer, PeerMessage::FetchBlock { height: heights[&hash], hash });
+        }
+        if self.missing.is_some_and(|missing| steps.not_found.contains(&missing.hash)) {
+            self.snapshot_due.get_or_insert(now);
+        }
+    }
+
+    /// Returns the height of the missing block, if no peer has supplied it and it is time to try a snapshot instead.
+    #[inline]
+    pub fn take_snapshot_attempt(&mut self, now: Moment) -> Option<Height> {
+        self.snapshot_due.filter(|due| now >= *due)?;
+        self.snapshot_due = Some(now.plus(SNAPSHOT_INTERVAL));
+        self.missing.map(|block| block.height)
+    }
+
+    /// Starts to store a wanted block, which the caller has verified.
+    pub fn on_block(&mut self, from: Slot, copy: BlockCopy, out: &mut Outbox) {
+        let hash = copy.block.hash();
+        self.search.on_found(from, hash);
+        self.storing.insert(hash);
+        out.start_job(Job::StoreBlock(Box::new(copy)));
+    }
+
+    pub fn on_stored(&mut self, now: Moment, block: BlockId, is_durable: bool) {
+        self.storing.remove(&block.hash);
+        if is_durable {
+            self.unreadable.remove(&block);
+            self.search.wake();
+        } else {
+            self.search.postpone(now, block.hash);
+        }
+    }
+}
+
+// Serving.
+impl BlockRepair {
+    /// Queues a peer's request. A correct peer has no more in flight than fit.
+    pub fn on_request(&mut self, from: Slot, block: BlockId) {
+        let queue = &mut self.requests.entry(from).or_default().queue;
+        if queue.len() < IN_FLIGHT && !queue.contains(&block) {
+            queue.push_back(block);
+        }
+    }
+
+    /// Takes a request that may be answered now. The caller must then call [`Self::on_served`].
+    #[inline]
+    pub fn next_request(&mut self, now: Moment) -> Option<(Slot, BlockId)> {
+        self.requests.retain(|_, requests| !requests.queue.is_empty() || now < requests.next_at);
+        let mut due = self.requests.iter_mut().filter(|(_, requests)| now >= requests.next_at);
+        due.find_map(|(peer, requests)| Some((*peer, requests.queue.pop_front()?)))
+    }
+
+    /// Counts a reply against the peer's rate.
+    pub fn on_served(&mut self, now: Moment, peer: Slot, bytes: usize) {
+        let pause = (REQUEST_BYTES + bytes as u64) * 1_000_000 / SERVE_BYTES_PER_SECOND;
+        self.requests.entry(peer).or_default().next_at = now.plus(pause);
+    }
+
+    pub fn deadline(&self) -> Moment {
+        let waiting = self.requests.values().filter(|requests| !requests.queue.is_empty());
+        let next_reply = waiting.map(|requests| requests.next_at).min().unwrap_or(NEVER);
+        next_reply.min(self.search.deadline()).min(self.snapshot_due.unwrap_or(NEVER))
+    }
+}

@@ -1,0 +1,169 @@
+//! Connects the repair of single blocks with the log, consensus and the snapshots.
+
+use bytes::Bytes;
+use lockstep_consensus::Moment;
+use lockstep_proof::CertifiedBlock;
+use lockstep_types::{Block, BlockRef, Digest, Height, Slot, planted};
+use lockstep_wal::Disk;
+
+use super::Engine;
+use crate::consensus::ConsensusView;
+use crate::jobs::{BlockCheck, FileError, Job};
+use crate::log::RepairStep;
+use crate::log::copies::{BlockCopy, BlockId};
+use crate::message::PeerMessage;
+use crate::model::{Model, Notice};
+
+impl<D: Disk> Engine<D> {
+    /// Fetches, restores and serves the blocks that are due.
+    #[inline]
+    pub(super) fn poll_block_repair(&mut self, now: Moment) {
+        if self.log.has_detached() {
+            self.rejoin_detached(now);
+        }
+        if now >= self.block_repair.search.deadline() {
+            self.fetch_lost_blocks(now);
+        }
+        // The peers may have compacted the missing block, in which case a snapshot covers it.
+        if let Some(height) = self.block_repair.take_snapshot_attempt(now)
+            && !planted!("no-snapshot-for-lost-block")
+        {
+            self.snapshots.fetch_covering(height, &self.model);
+        }
+        while let Some((peer, block)) = self.block_repair.next_request(now) {
+            self.serve_block(now, peer, block);
+        }
+        let unneeded = self.log.take_unneeded_copies();
+        if !unneeded.is_empty() {
+            self.outbox.start_job(Job::RemoveBlockCopies(unneeded));
+        }
+    }
+
+    /// Takes the next step toward the chain that the replica had before its log was damaged.
+    fn rejoin_detached(&mut self, now: Moment) {
+        if !self.model.is_recovering() {
+            // The replica has caught up in another way.
+            self.block_repair.set_missing(None);
+            if let Model::Crash(crash) = &mut self.model {
+                crash.check_detached(now, &self.log);
+            }
+            self.log.drop_detached();
+            return;
+        }
+        loop {
+            match self.log.repair_step(self.model.chain(), self.model.committed().height) {
+                Some(RepairStep::Fetch(block)) => return self.block_repair.set_missing(Some(block)),
+                Some(RepairStep::Restore) => self.restore_detached(now),
+                None => return self.block_repair.set_missing(None),
+            }
+        }
+    }
+
+    fn restore_detached(&mut self, now: Moment) {
+        let Some((blocks, certificate)) = self.log.restore(self.model.chain()) else { return };
+        // The snapshots above the gap were set aside. Each proves that its block is committed.
+        let restored = |block: BlockRef| {
+            block == blocks.last.reference() || blocks.headers.iter().any(|(_, hash)| *hash == block.hash)
+        };
+        let chain = self.model.chain();
+        let committed = self.snapshots.take_back_set_aside(|block| chain.holds(block) || restored(block));
+        self.notify(now, Notice::Restored { blocks: Box::new(blocks), certificate, committed });
+    }
+
+    fn fetch_lost_blocks(&mut self, now: Moment) {
+        let chain = self.model.chain();
+        let is_on_chain =
+            |block: BlockId| block.height > chain.base().height && chain.holds_hash(block.height, block.hash);
+        self.block_repair.fetch(now, is_on_chain, self.model.peers(), &mut self.outbox);
+    }
+
+    fn serve_block(&mut self, now: Moment, peer: Slot, block: BlockId) {
+        let is_withheld = planted!("recovering-serves-nothing") && self.model.is_recovering();
+        let found = self.log.find(block, self.model.chain(), self.is_byzantine()).filter(|_| !is_withheld);
+        self.block_repair.on_served(now, peer, found.as_ref().map_or(0, |copy| copy.block.body().len()));
+        match found {
+            Some(BlockCopy { block, certificate: Some(certificate) }) => {
+                let message = lockstep_bft::Message::Blocks(vec![CertifiedBlock { block, certificate }]);
+                self.outbox.send_byzantine(&[peer], &message);
+            }
+            Some(BlockCopy { block, certificate: None }) => {
+                let bytes = Bytes::from(block.encode_parts().concat());
+                self.outbox.send(peer, PeerMessage::Block { hash: block.hash(), bytes: Some(bytes) });
+            }
+            None => self.outbox.send(peer, PeerMessage::Block { hash: block.hash, bytes: None }),
+        }
+    }
+
+    /// Handles a [`PeerMessage::Block`]. Anything but the requested block counts as a refusal.
+    pub(super) fn on_block_reply(&mut self, from: Slot, hash: Digest, bytes: Option<Bytes>) {
+        let is_wanted = self.block_repair.wanted_height(hash).is_some() && !self.is_byzantine();
+        let block = bytes.filter(|_| is_wanted).and_then(|bytes| Block::decode(bytes).ok());
+        match block.filter(|block| block.hash() == hash) {
+            Some(block) => self.block_repair.on_block(from, BlockCopy { block, certificate: None }, &mut self.outbox),
+            None => self.block_repair.search.on_refusal(from, hash),
+        }
+    }
+
+    /// Takes a message with valid signatures if it is the reply to a [`PeerMessage::FetchBlock`], and returns whether
+    /// it was.
+    pub(super) fn take_certified_reply(&mut self, from: Slot, message: &lockstep_bft::Message) -> bool {
+        let lockstep_bft::Message::Blocks(blocks) = message else { return false };
+        let [CertifiedBlock { block, certificate }] = &blocks[..] else { return false };
+        if self.block_repair.wanted_height(block.hash()).is_none() {
+            return false;
+        }
+        // The hash proves the block. The certificate must be valid too, because this replica will pass it on.
+        let voters = self.history().and_then(|history| history.configuration(block.header().epoch));
+        if voters.is_some_and(|voters| certificate.check_decides(block.header(), voters).is_ok()) {
+            let copy = BlockCopy { block: block.clone(), certificate: Some(certificate.clone()) };
+            self.block_repair.on_block(from, copy, &mut self.outbox);
+        } else {
+            self.block_repair.search.on_refusal(from, block.hash());
+        }
+        true
+    }
+
+    pub(super) fn on_block_stored(&mut self, now: Moment, block: &Block, result: Result<(), FileError>) {
+        let id = BlockId::of(block);
+        self.block_repair.on_stored(now, id, result.is_ok());
+        match result {
+            Ok(()) => self.log.on_copy_stored(id, *block.header(), self.model.chain()),
+            Err(error) => self.snapshots.record_error(&error),
+        }
+    }
+
+    /// Has a peer's copy fetched for the block of the chain at `height`.
+    pub(super) fn repair_block(&mut self, height: Height) {
+        if let Some(block) = self.model.chain().at(height) {
+            self.block_repair.add_unreadable(BlockId { height, hash: block.hash });
+        }
+    }
+
+    /// Looks for the lost blocks of the segments that have turned out to be damaged, one segment at a time.
+    #[inline]
+    pub(super) fn examine_damaged_segments(&mut self) {
+        if !self.block_repair.is_examining
+            && let Some(segment) = self.scrubber.take_segment_to_examine()
+        {
+            self.block_repair.is_examining = true;
+            let blocks = self.log.blocks_to_verify(segment, self.model.chain(), self.model.durable_height());
+            self.outbox.start_job(Job::CheckBlocks(BlockCheck::new(self.log.id(), blocks)));
+            // A new segment takes space, which a tight disk needs for its next snapshot.
+            if !self.snapshots.is_disk_tight() {
+                self.log.leave_segment(segment);
+            }
+        }
+    }
+
+    pub(super) fn on_blocks_checked(&mut self, lost: &[BlockId], rest: Option<BlockCheck>) {
+        for block in lost {
+            if self.model.chain().holds_hash(block.height, block.hash) {
+                self.repair_block(block.height);
+            }
+        }
+        self.block_repair.is_examining = rest.is_some();
+        if let Some(rest) = rest {
+            self.outbox.start_job(Job::CheckBlocks(rest));
+        }
+    }
+}

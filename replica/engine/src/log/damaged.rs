@@ -1,0 +1,412 @@
+//! Opens a log that has damage, or whose blocks a repair has left out of order.
+//!
+//! An ordinary start replays the blocks in the order of their records. That does not work across a gap, so this start
+//! collects every intact block and every [copy](super::copies), and [links](super::detached) them by their hashes. It
+//! needs memory for all headers, which is why it runs only after the ordinary start has failed.
+//!
+//! The result is *complete* if the chain reaches the head that the log had. The damage has then cost nothing: it hit
+//! hard state, which every batch repeats, or a block that was replaced, or one that an agreed snapshot covers.
+//! Otherwise the replica starts with a shorter chain and [recovers](super::recovery).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use lockstep_consensus::Recovered;
+use lockstep_types::codec::Reader;
+use lockstep_types::{Block, BlockHeader, BlockRef, DecodeError, Digest, FaultModel, Genesis, Height, ReplicaId};
+use lockstep_wal::{Disk, Gap, Location, Loss, Options, RecoveredRecord, Wal, segment_file};
+
+use super::base::Candidate;
+use super::certified::{Certified, read_commit};
+use super::copies::{BlockCopy, BlockId};
+use super::detached::{Detached, Records, Stored, id_of};
+use super::open::OpenWal;
+use super::records::{BASE, BLOCK, CANDIDATE, COMMIT, read_reference};
+use super::recovery::{self, RecoveryTarget};
+use super::tail::TailScan;
+use super::{BlockPlaces, Log, LogError, wal_id};
+use crate::damage::Damage;
+use crate::rollback::PeerRecords;
+
+/// A log whose intact records have been read, but not yet linked to a chain.
+pub struct DamagedLog<D: Disk> {
+    wal: OpenWal<D>,
+    model: FaultModel,
+    found: Findings,
+}
+
+/// The longest chain that the intact blocks form.
+pub struct Linked {
+    candidate: Candidate,
+    /// The head that the log had before the damage.
+    goal: BlockRef,
+}
+
+impl Linked {
+    /// Returns whether the chain has lost nothing.
+    pub fn is_complete(&self) -> bool {
+        self.candidate.recovered.accounts_for(self.goal)
+    }
+
+    /// Returns whether the chain has this block, or starts with it.
+    pub fn holds(&self, block: BlockRef) -> bool {
+        self.candidate.recovered.chain().holds(block)
+    }
+}
+
+/// What the records of a damaged log amount to.
+#[derive(Default)]
+struct Findings {
+    blocks: Detached,
+    last_block: Option<BlockRef>,
+    /// For each gap that may have cost a record, the last block before it.
+    before_losses: Vec<Option<BlockRef>>,
+    /// The blocks of the base records.
+    installed: BTreeSet<BlockRef>,
+    /// In the Byzantine model, the blocks that wait for their commit records.
+    undecided: BTreeMap<Digest, (BlockHeader, Location)>,
+    tail: TailScan,
+    /// The first gap of each segment.
+    gaps: BTreeMap<u64, Gap>,
+    damaged_copies: Vec<Damage>,
+}
+
+impl Findings {
+    fn add_record(&mut self, record: &RecoveredRecord) -> Result<(), DecodeError> {
+        let payload = record.payload.clone();
+        match record.kind {
+            BLOCK => {
+                let block = Block::decode(payload)?;
+                self.add_block(block.reference(), *block.header(), Records { block: record.location, commit: None });
+            }
+            CANDIDATE => {
+                let block = Block::decode(payload)?;
+                self.undecided.insert(block.hash(), (*block.header(), record.location));
+            }
+            COMMIT => {
+                let (decided, _) = read_commit(payload)?;
+                let candidate = std::mem::take(&mut self.undecided).remove(&decided.hash);
+                if let Some((header, location)) = candidate {
+                    self.add_block(decided, header, Records { block: location, commit: Some(record.location) });
+                }
+            }
+            BASE => _ = self.installed.insert(Reader::decode(payload, read_reference)?),
+            _ => {}
+        }
+        self.tail.add(record.kind, record.payload.clone());
+        Ok(())
+    }
+
+    /// Notes that records may be missing at this point.
+    fn note_loss(&mut self) {
+        if self.before_losses.last() != Some(&self.last_block) {
+            self.before_losses.push(self.last_block);
+        }
+    }
+
+    fn add_block(&mut self, block: BlockRef, header: BlockHeader, records: Records) {
+        self.blocks.insert(block.hash, Stored { header, records: Some(records) });
+        self.last_block = Some(block);
+    }
+}
+
+struct DamagedReplay<'a> {
+    genesis: &'a Genesis,
+    found: Findings,
+    certified: Certified,
+    records: u64,
+    /// The first record that could not be decoded.
+    error: Option<LogError>,
+}
+
+impl lockstep_wal::Replay for DamagedReplay<'_> {
+    fn record(&mut self, record: RecoveredRecord) {
+        self.records += 1;
+        if self.error.is_some() {
+            return;
+        }
+        // Without any base, this only validates the record and collects what Byzantine consensus needs.
+        let replayed = self.certified.replay(&record, self.genesis, &mut []);
+        let added = replayed.and_then(|()| self.found.add_record(&record).map_err(|error| error.to_string()));
+        self.error = added.err().map(|reason| LogError::Record { record: self.records, reason });
+    }
+
+    /// Takes only blocks, which count for nothing unless a known hash names them.
+    fn unproven_record(&mut self, record: RecoveredRecord) {
+        self.records += 1;
+        if self.found.before_losses.is_empty() {
+            self.found.note_loss();
+        }
+        if matches!(record.kind, BLOCK | CANDIDATE | COMMIT) {
+            // An imitation need not decode.
+            let _ = self.found.add_record(&record);
+        }
+        self.found.tail.add_gap(Loss::Unknown);
+    }
+
+    fn gap(&mut self, gap: Gap) {
+        if gap.loss != Loss::Nothing {
+            self.found.note_loss();
+        }
+        self.found.tail.add_gap(gap.loss);
+        // Opening the log rewrites a segment's header, so any other gap says more about what remains to be done.
+        let first = self.found.gaps.entry(gap.segment).or_insert(gap);
+        if is_in_header(first) {
+            *first = gap;
+        }
+    }
+}
+
+fn is_in_header(gap: &Gap) -> bool {
+    gap.offset == 0 && gap.loss == Loss::Nothing
+}
+
+fn describe(gap: &Gap) -> String {
+    match gap.loss {
+        Loss::Nothing => format!("at byte {}: a header is damaged; no record was affected", gap.offset),
+        Loss::Record { .. } => format!("at byte {}: a record is damaged", gap.offset),
+        Loss::Unknown => format!("at byte {}: records are damaged or missing", gap.offset),
+    }
+}
+
+impl<D: Disk> DamagedLog<D> {
+    /// Reads every intact record of the log, and the copies of blocks.
+    ///
+    /// # Errors
+    /// The end of the log is lost, the disk fails, or the log belongs to another replica or a newer release.
+    pub fn open(disk: Arc<D>, genesis: &Genesis, replica: ReplicaId, options: Options) -> Result<Self, LogError> {
+        let id = wal_id(genesis, replica);
+        let mut replay = DamagedReplay {
+            genesis,
+            found: Findings::default(),
+            certified: Certified::default(),
+            records: 0,
+            error: None,
+        };
+        let (wal, recovery) = Wal::open_damaged(Arc::clone(&disk), id, options, &mut replay)?;
+        if let Some(error) = replay.error {
+            return Err(error);
+        }
+        let wal = OpenWal::new(disk, id, options, (wal, recovery), replay.certified, replay.records)?;
+
+        let mut found = replay.found;
+        for id in wal.copies.files() {
+            match BlockCopy::load(&*wal.disk, *id) {
+                Ok(copy) => found.blocks.insert(id.hash, Stored { header: *copy.block.header(), records: None }),
+                Err(damage) => found.damaged_copies.push(damage),
+            }
+        }
+        Ok(DamagedLog { wal, model: genesis.fault_model, found })
+    }
+
+    /// Returns one report for each damaged file.
+    pub fn damage(&self) -> impl Iterator<Item = Damage> {
+        let segments = self.found.gaps.values().map(|gap| Damage::new(segment_file(gap.segment), describe(gap)));
+        segments.chain(self.found.damaged_copies.iter().cloned())
+    }
+
+    /// Returns whether the other voters formed a quorum without this replica, when it last wrote to its log.
+    pub fn is_dispensable(&self) -> bool {
+        self.wal.metadata.dispensable
+    }
+
+    /// Returns the head that the log had before its damage.
+    ///
+    /// # Errors
+    /// The target of the recovery in progress cannot be decoded.
+    pub fn goal(&self, target: Option<&RecoveryTarget>) -> Result<BlockRef, LogError> {
+        // A replica that was catching up during its recovery has written a lower head since.
+        let saved_head = self.wal.saved_metadata(target)?.and_then(|(saved, _)| saved.head);
+        Ok(self.wal.metadata.head.max(saved_head).unwrap_or(BlockRef::GENESIS))
+    }
+
+    /// Links the blocks up to `goal` to one of the `bases`, which are the genesis and the snapshots, lowest first.
+    ///
+    /// A snapshot above a missing block makes that block unnecessary here. But a lagging peer may then need the
+    /// snapshot, and gets it only if a quorum agrees on it. `may_replace_blocks` therefore decides whether a snapshot
+    /// may become the base because of the damage. Otherwise the replica repairs its log.
+    pub fn link(
+        &self,
+        bases: &[Recovered],
+        goal: BlockRef,
+        mut may_replace_blocks: impl FnMut(BlockRef) -> bool,
+    ) -> Linked {
+        let base_blocks: Vec<BlockRef> = bases.iter().map(|base| base.chain().base()).collect();
+        let was_compacted = self.wal.first_segment > 1;
+        let mut verdicts = BTreeMap::new();
+        let mut may_be_base = |index: usize| {
+            let block = base_blocks[index];
+            // A log is compacted only up to an agreed snapshot, and the snapshots below that one are then removed.
+            let is_compaction_base = was_compacted && index == 1;
+            let is_ordinary_base = block == BlockRef::GENESIS
+                || self.found.before_losses.is_empty()
+                || self.found.installed.contains(&block)
+                || is_compaction_base;
+            is_ordinary_base || *verdicts.entry(block).or_insert_with(|| may_replace_blocks(block))
+        };
+        // What follows a gap may be users' data, so only blocks with a known hash are used, or those before any gap.
+        let before_first_loss = self.found.before_losses.first().copied().flatten();
+        self.longest_chain(bases, goal, before_first_loss, &mut may_be_base)
+    }
+
+    /// Like [`Self::link`], for a log that no replica will run on. Any base will do, and `lend` supplies other logs'
+    /// copies of the missing blocks.
+    ///
+    /// # Errors
+    /// The disk cannot store a copy.
+    pub fn link_with_help(
+        &mut self,
+        bases: &[Recovered],
+        goal: BlockRef,
+        lend: impl Fn(BlockId) -> Option<BlockCopy>,
+    ) -> io::Result<Linked> {
+        let is_base = |id: BlockId| bases.iter().any(|base| id_of(base.chain().base()) == id);
+        let earlier_heads: Vec<BlockRef> = self.found.before_losses.iter().rev().flatten().copied().collect();
+        for head in [goal].into_iter().chain(earlier_heads) {
+            let mut next = id_of(head);
+            while let Some(missing) = self.first_missing(next, is_base) {
+                let Some(copy) = lend(missing) else { break };
+                copy.store(&*self.wal.disk)?;
+                self.wal.copies.add_file(missing);
+                self.found.blocks.insert(missing.hash, Stored { header: *copy.block.header(), records: None });
+                next = missing;
+            }
+            if self.first_missing(next, is_base).is_none() {
+                return Ok(self.longest_chain(bases, goal, Some(head), &mut |_| true));
+            }
+        }
+        Ok(self.longest_chain(bases, goal, None, &mut |_| true))
+    }
+
+    /// Returns the highest block from `from` down that is not here, unless a base comes first.
+    fn first_missing(&self, from: BlockId, is_base: impl Fn(BlockId) -> bool) -> Option<BlockId> {
+        let mut last = from;
+        for id in self.found.blocks.ancestry(from) {
+            if is_base(id) {
+                return None;
+            }
+            last = id;
+        }
+        Some(last)
+    }
+
+    /// Returns the height of the highest block that keeps a chain from being complete.
+    pub fn missing_block(&self, linked: &Linked) -> Option<Height> {
+        let missing = self.first_missing(id_of(linked.goal), |_| false);
+        missing.filter(|_| !linked.is_complete()).map(|id| id.height)
+    }
+
+    /// Returns an intact copy of a block.
+    pub fn find(&self, id: BlockId) -> Option<BlockCopy> {
+        let records = self.found.blocks.get(id)?.records;
+        BlockPlaces::new(id, records, &self.wal.copies).read(&*self.wal.disk, &self.wal.id)
+    }
+
+    /// Returns the chain to `goal`. Without that, it is the chain to the newest snapshot, and on to `fallback` if that
+    /// block continues it.
+    fn longest_chain(
+        &self,
+        bases: &[Recovered],
+        goal: BlockRef,
+        fallback: Option<BlockRef>,
+        may_be_base: &mut impl FnMut(usize) -> bool,
+    ) -> Linked {
+        let mut chain_to = |head: BlockRef| self.chain_to(head, bases, may_be_base);
+        let candidate = chain_to(goal).unwrap_or_else(|| {
+            let to_snapshot = bases.iter().rev().find_map(|base| chain_to(base.chain().base()));
+            let to_snapshot = to_snapshot.expect("the genesis is a chain");
+            let snapshot = to_snapshot.recovered.chain().head();
+            let to_fallback = fallback.and_then(&mut chain_to);
+            to_fallback.filter(|longer| longer.recovered.chain().holds(snapshot)).unwrap_or(to_snapshot)
+        });
+        Linked { candidate, goal }
+    }
+
+    /// Returns the chain that ends with `head` and starts at the lowest permitted base, if there is one.
+    fn chain_to(
+        &self,
+        head: BlockRef,
+        bases: &[Recovered],
+        may_be_base: &mut impl FnMut(usize) -> bool,
+    ) -> Option<Candidate> {
+        let ancestry: Vec<BlockId> = self.found.blocks.ancestry(id_of(head)).collect();
+        let (base, depth) = bases.iter().enumerate().find_map(|(index, base)| {
+            let block = base.chain().base();
+            let depth = usize::try_from(head.height.get().checked_sub(block.height.get())?).ok()?;
+            let is_ancestor = ancestry.get(depth) == Some(&id_of(block));
+            (is_ancestor && may_be_base(index)).then_some((base, depth))
+        })?;
+
+        let mut candidate = Candidate::new(base.clone());
+        candidate.installed = self.found.installed.contains(&base.chain().base());
+        let is_byzantine = self.model == FaultModel::Byzantine;
+        for id in ancestry[..depth].iter().rev() {
+            let stored = self.found.blocks.get(*id).expect("only the last ancestor is missing");
+            let records = stored.records.unwrap_or(Records::absent(self.wal.first_segment, is_byzantine));
+            candidate.replay_block(&stored.header, id.hash, records.block, records.commit);
+        }
+        Some(candidate)
+    }
+
+    /// Returns whether the replica must recover before it votes, because it has lost a block or a ballot.
+    pub fn needs_recovery(&self, linked: &Linked) -> bool {
+        !linked.is_complete() || self.has_lost_ballots(linked)
+    }
+
+    fn has_lost_ballots(&self, linked: &Linked) -> bool {
+        self.model == FaultModel::Byzantine && self.found.tail.may_lack_ballots(linked.is_complete())
+    }
+
+    /// Stores the recovery target for what the log has lost. `existing` is the target of an unfinished recovery.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn begin_recovery(
+        &self,
+        linked: &Linked,
+        existing: Option<RecoveryTarget>,
+    ) -> Result<RecoveryTarget, LogError> {
+        let head = self.wal.metadata.head;
+        let ballots = match self.model {
+            FaultModel::Byzantine if self.has_lost_ballots(linked) => recovery::Ballots::Lost,
+            FaultModel::Byzantine => recovery::Ballots::Intact(self.found.tail.to_tail(head)),
+            _ => recovery::Ballots::None,
+        };
+        let existing_rank = self.wal.saved_metadata(existing.as_ref())?.map(|(saved, _)| saved.highest);
+        let head_rank = head.unwrap_or(BlockRef::GENESIS).rank();
+        if let Some(existing) = existing.filter(|_| existing_rank >= Some(head_rank)) {
+            return existing.continue_with(&*self.wal.disk, &ballots).map_err(LogError::from);
+        }
+        // The replica has only to become what it was. Its highest rank may be that of blocks which it had replaced.
+        let mut metadata = self.wal.metadata;
+        metadata.highest = head_rank;
+        let encoded = metadata.encode(&self.wal.peer_records);
+        RecoveryTarget::begin(&*self.wal.disk, encoded, &ballots).map_err(LogError::from)
+    }
+
+    /// Completes the start with this chain, which must hold `newest`, the block of the newest snapshot.
+    ///
+    /// # Errors
+    /// The chain does not hold that block, or the recovery target cannot be decoded.
+    pub fn finish(
+        self,
+        linked: Linked,
+        newest: BlockRef,
+        target: Option<&RecoveryTarget>,
+    ) -> Result<(Log<D>, Recovered, PeerRecords), LogError> {
+        let is_complete = linked.is_complete();
+        let Findings { mut blocks, gaps, .. } = self.found;
+        let (mut log, recovered, peer_records) = self.wal.into_log(linked.candidate, newest, target)?;
+
+        let lasting_gaps = gaps.values().filter(|gap| !is_in_header(gap));
+        log.damaged_segments = lasting_gaps.map(|gap| (gap.segment, describe(gap))).collect();
+        if !is_complete {
+            let chain = recovered.chain();
+            blocks.retain(|id| id.height > chain.base().height && !chain.holds_hash(id.height, id.hash));
+            blocks.set_goal(linked.goal);
+            log.detached = blocks;
+        }
+        Ok((log, recovered, peer_records))
+    }
+}

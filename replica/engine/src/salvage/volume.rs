@@ -1,0 +1,89 @@
+//! One data directory with all that is intact in it, before any other directory adds to that.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use lockstep_types::{Genesis, ReplicaId, SnapshotRef};
+use lockstep_wal::{Disk, OpenError, log_exists, truncate_at};
+
+use super::{Caveat, SalvageError};
+use crate::fence::Fence;
+use crate::identity::Identity;
+use crate::log::recovery::RecoveryTarget;
+use crate::log::{DamagedLog, LogError, wal_id};
+use crate::snapshot_files::agreed;
+use crate::snapshot_files::manifest::Manifest;
+use crate::snapshots::read_all_manifests;
+
+pub(super) struct Volume<D: Disk> {
+    pub disk: Arc<D>,
+    pub replica: ReplicaId,
+    pub genesis: Genesis,
+    pub caveats: Vec<Caveat>,
+    pub fence: Option<Fence>,
+    /// The target of a log recovery that the replica had not finished.
+    pub target: Option<RecoveryTarget>,
+    /// The intact manifests, lowest first.
+    pub manifests: Vec<Manifest>,
+    /// The snapshots that the replica knew to be agreed.
+    pub agreed: BTreeSet<SnapshotRef>,
+    pub log: DamagedLog<D>,
+    /// The reason why it is not known where the log ended, if that is so.
+    pub lost_end: Option<SalvageError>,
+}
+
+impl<D: Disk> Volume<D> {
+    /// # Errors
+    /// The directory belongs to no service, has a newer format, or cannot be read.
+    pub fn open(disk: Arc<D>) -> Result<Self, SalvageError> {
+        let identity = Identity::load(&*disk).map_err(SalvageError::of)?;
+        let identity = identity.ok_or_else(|| SalvageError::of("it is not the data directory of a replica"))?;
+        let genesis = identity.genesis.ok_or_else(|| SalvageError::of("its replica never joined a service"))?;
+        let fence = Fence::load(&*disk).map_err(SalvageError::of)?;
+        let target = RecoveryTarget::load(&*disk);
+
+        let mut caveats = Vec::new();
+        caveats.extend(identity.retired.map(|_| Caveat::Retired));
+        caveats.extend(target.is_err().then_some(Caveat::RecoveringLog));
+        caveats.extend(fence.map(|fence| Caveat::Fenced(fence.block)));
+
+        let manifests = read_all_manifests(&*disk, genesis.service).map_err(SalvageError::of)?;
+        let agreed = agreed::load(&*disk).unwrap_or_default();
+        let (log, lost_end) = open_log(&disk, &genesis, identity.replica).map_err(SalvageError::of)?;
+        Ok(Volume {
+            disk,
+            replica: identity.replica,
+            genesis,
+            caveats,
+            fence,
+            target: target.ok().flatten(),
+            manifests,
+            agreed,
+            log,
+            lost_end,
+        })
+    }
+}
+
+/// Opens the log, and truncates it first if its end is lost. Also returns the reason for that.
+fn open_log<D: Disk>(
+    disk: &Arc<D>,
+    genesis: &Genesis,
+    replica: ReplicaId,
+) -> Result<(DamagedLog<D>, Option<SalvageError>), LogError> {
+    let id = wal_id(genesis, replica);
+    let mut lost_end = (!log_exists(&**disk, &id)?).then(|| SalvageError::of("its log is gone"));
+    let mut truncated_at = None;
+    loop {
+        let (error, at) = match DamagedLog::open(Arc::clone(disk), genesis, replica, Default::default()) {
+            Err(LogError::Wal(error @ OpenError::Corrupt { segment, offset, .. })) => (error, (segment, offset)),
+            opened => return Ok((opened?, lost_end)),
+        };
+        if truncated_at.is_some_and(|before| at >= before) {
+            return Err(error.into());
+        }
+        truncated_at = Some(at);
+        lost_end.get_or_insert(SalvageError::of(error));
+        truncate_at(&**disk, &id, at.0, at.1).map_err(OpenError::from)?;
+    }
+}

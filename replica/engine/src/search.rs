@@ -1,0 +1,247 @@
+//! Asks the peers for damaged pieces, which are blocks or chunks, by their digests.
+//!
+//! Any peer may have the one intact copy, whatever its role and its health, and the digest verifies what it sends. So
+//! the search needs no quorum and no announcement. For each piece it asks one peer after the other. When all have
+//! refused or stayed silent, that *round* has failed, and the next one starts after a pause.
+//!
+//! The search performs no I/O. Its owner sends the requests and verifies the replies.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use lockstep_consensus::Moment;
+use lockstep_types::{Digest, Slot};
+
+use crate::output::NEVER;
+
+/// The most requests that are outstanding at a time.
+pub(crate) const IN_FLIGHT: usize = 4;
+/// The microseconds that a peer has for its reply, and the pause after a round. Both double with each failed round,
+/// because a reply on a slow link may always have been late.
+const TIMEOUT: u64 = 250_000;
+/// The number of these doublings.
+const DOUBLINGS_MAX: u32 = 5;
+
+/// The search for a set of pieces.
+#[derive(Debug)]
+pub(crate) struct Search {
+    /// The peers in the order in which they are asked: the last source first, and silent ones last.
+    peers: VecDeque<Slot>,
+    pieces: BTreeMap<Digest, Attempt>,
+    due_at: Moment,
+    /// The microseconds that the network currently adds to each timeout.
+    pub network_delay: u64,
+}
+
+/// The search for one piece.
+#[derive(Debug, Default)]
+struct Attempt {
+    /// The peers that this round has asked.
+    asked: BTreeSet<Slot>,
+    /// The peer whose reply is outstanding.
+    waits_for: Option<Slot>,
+    /// The end of that peer's time, or else of the pause.
+    until: Moment,
+    failed_rounds: u32,
+}
+
+impl Attempt {
+    fn timeout(&self) -> u64 {
+        TIMEOUT << self.failed_rounds.min(DOUBLINGS_MAX)
+    }
+}
+
+/// What a search wants its owner to do.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Steps {
+    /// The requests to send.
+    pub requests: Vec<(Slot, Digest)>,
+    /// The pieces for which a round has just failed.
+    pub not_found: Vec<Digest>,
+}
+
+impl Default for Search {
+    fn default() -> Self {
+        Search { peers: VecDeque::new(), pieces: BTreeMap::new(), due_at: NEVER, network_delay: 0 }
+    }
+}
+
+impl Search {
+    pub fn deadline(&self) -> Moment {
+        self.due_at
+    }
+
+    /// Makes the next poll due at once, because the wanted pieces may have changed.
+    pub fn wake(&mut self) {
+        self.due_at = Moment::default();
+    }
+
+    /// Returns whether the search wants this piece.
+    pub fn wants(&self, piece: Digest) -> bool {
+        self.pieces.contains_key(&piece)
+    }
+
+    /// Returns the peers that are connected, and perhaps other members.
+    pub fn peers(&self) -> impl Iterator<Item = Slot> {
+        self.peers.iter().copied()
+    }
+
+    /// Returns whether all peers have been asked for some piece in vain.
+    pub fn has_failed(&self) -> bool {
+        self.pieces.values().any(|attempt| attempt.failed_rounds > 0)
+    }
+
+    /// Asks a peer that has connected before all others. It may have restarted, or be a member that a chain without the
+    /// lost blocks does not show.
+    pub fn on_connected(&mut self, peer: Slot) {
+        self.prefer(peer);
+        for attempt in self.pieces.values_mut() {
+            attempt.asked.remove(&peer);
+            // A request from before the connection may be lost.
+            if attempt.waits_for.is_none_or(|awaited| awaited == peer) {
+                attempt.waits_for = None;
+                attempt.until = Moment::default();
+                self.due_at = Moment::default();
+            }
+        }
+    }
+
+    /// Forgets a peer until it connects again, unless it is a member.
+    pub fn on_disconnected(&mut self, peer: Slot) {
+        self.peers.retain(|other| *other != peer);
+    }
+
+    /// Ends the search for a piece that `from` has supplied.
+    pub fn on_found(&mut self, from: Slot, piece: Digest) {
+        self.prefer(from);
+        self.pieces.remove(&piece);
+        self.wake();
+    }
+
+    /// Moves on from a peer that has no intact copy of a piece.
+    pub fn on_refusal(&mut self, from: Slot, piece: Digest) {
+        if let Some(attempt) = self.pieces.get_mut(&piece).filter(|attempt| attempt.waits_for == Some(from)) {
+            attempt.waits_for = None;
+            attempt.until = Moment::default();
+            self.wake();
+        }
+    }
+
+    /// Searches for a piece again after a long pause, because the disk has refused it.
+    pub fn postpone(&mut self, now: Moment, piece: Digest) {
+        let mut attempt = Attempt { failed_rounds: DOUBLINGS_MAX, ..Attempt::default() };
+        attempt.until = now.plus(attempt.timeout());
+        self.pieces.insert(piece, attempt);
+        self.wake();
+    }
+
+    fn prefer(&mut self, peer: Slot) {
+        self.peers.retain(|other| *other != peer);
+        self.peers.push_front(peer);
+    }
+
+    /// Advances the search for the `wanted` pieces, and ends it for all others. `members` are the other members.
+    pub fn poll(&mut self, now: Moment, wanted: &BTreeSet<Digest>, members: BTreeSet<Slot>) -> Steps {
+        self.pieces.retain(|piece, _| wanted.contains(piece));
+        for piece in wanted {
+            self.pieces.entry(*piece).or_default();
+        }
+        for member in members {
+            if !self.peers.contains(&member) {
+                self.peers.push_back(member);
+            }
+        }
+        self.give_up_on_silent_peers(now);
+
+        let mut steps = Steps::default();
+        let mut in_flight = self.pieces.values().filter(|attempt| attempt.waits_for.is_some()).count();
+        for (piece, attempt) in &mut self.pieces {
+            if attempt.waits_for.is_some() || now < attempt.until {
+                continue;
+            }
+            match self.peers.iter().find(|peer| !attempt.asked.contains(peer)) {
+                Some(_) if in_flight >= IN_FLIGHT => {}
+                Some(peer) => {
+                    attempt.asked.insert(*peer);
+                    attempt.waits_for = Some(*peer);
+                    attempt.until = now.plus(attempt.timeout() + self.network_delay);
+                    in_flight += 1;
+                    steps.requests.push((*peer, *piece));
+                }
+                None => {
+                    attempt.asked.clear();
+                    attempt.until = now.plus(attempt.timeout());
+                    attempt.failed_rounds = attempt.failed_rounds.saturating_add(1);
+                    steps.not_found.push(*piece);
+                }
+            }
+        }
+        // A piece that waits for a place has no timer of its own.
+        let timers = self.pieces.values().map(|attempt| attempt.until).filter(|until| *until > now);
+        self.due_at = timers.min().unwrap_or(NEVER);
+        steps
+    }
+
+    fn give_up_on_silent_peers(&mut self, now: Moment) {
+        for attempt in self.pieces.values_mut().filter(|attempt| now >= attempt.until) {
+            if let Some(silent) = attempt.waits_for.take()
+                && let Some(position) = self.peers.iter().position(|peer| *peer == silent)
+            {
+                self.peers.remove(position);
+                self.peers.push_back(silent);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: Slot = Slot::new(1);
+    const B: Slot = Slot::new(2);
+
+    fn poll(search: &mut Search, micros: u64, wanted: &[Digest]) -> Steps {
+        search.poll(Moment::from_micros(micros), &wanted.iter().copied().collect(), [A, B].into())
+    }
+
+    #[test]
+    fn asks_each_peer_once_in_a_round_and_silent_ones_last() {
+        let mut search = Search::default();
+        let piece = Digest::of(b"piece");
+        assert_eq!(poll(&mut search, 0, &[piece]).requests, [(A, piece)]);
+        assert_eq!(poll(&mut search, TIMEOUT, &[piece]).requests, [(B, piece)]);
+        assert!(!search.has_failed());
+
+        search.on_refusal(B, piece);
+        assert_eq!(poll(&mut search, TIMEOUT + 1, &[piece]).not_found, [piece]);
+        assert_eq!(search.deadline(), Moment::from_micros(2 * TIMEOUT + 1));
+        assert_eq!(poll(&mut search, 2 * TIMEOUT + 1, &[piece]).requests, [(B, piece)]);
+    }
+
+    #[test]
+    fn pieces_without_a_source_do_not_hold_up_the_others() {
+        let mut search = Search::default();
+        let pieces: Vec<Digest> = (0..20_u8).map(|number| Digest::of(&[number])).collect();
+        let mut asked = BTreeSet::new();
+        for _ in 0..2 * pieces.len() {
+            let requests = poll(&mut search, 0, &pieces).requests;
+            assert!(requests.len() <= IN_FLIGHT);
+            for (peer, piece) in requests {
+                asked.insert((peer, piece));
+                search.on_refusal(peer, piece);
+            }
+        }
+        assert_eq!(asked.len(), 2 * pieces.len());
+    }
+
+    #[test]
+    fn peer_that_connects_is_asked_without_a_pause() {
+        let mut search = Search::default();
+        let piece = Digest::of(b"piece");
+        search.postpone(Moment::default(), piece);
+        assert_eq!(poll(&mut search, 1, &[piece]), Steps::default());
+        let newer_member = Slot::new(9);
+        search.on_connected(newer_member);
+        assert_eq!(poll(&mut search, 2, &[piece]).requests, [(newer_member, piece)]);
+    }
+}

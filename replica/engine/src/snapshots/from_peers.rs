@@ -1,0 +1,170 @@
+//! Repairs damaged chunks with a peer's copy, and replaces a block that no peer has with a snapshot.
+//!
+//! The local manifest has the digest of each chunk, so one peer's word is enough for it in both fault models, and that
+//! peer need not have the same snapshot. A replica therefore serves and fetches chunks in every condition, also while
+//! it has no state. Replicas whose snapshots are all damaged repair each other as long as each chunk has one copy.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use lockstep_consensus::Moment;
+use lockstep_types::{BlockRef, Digest, Height, Slot, SnapshotRef, planted};
+use lockstep_wal::Disk;
+
+use super::Snapshots;
+use crate::consensus::{ConsensusView, CrashConsensus};
+use crate::jobs::Job;
+use crate::message::PeerMessage;
+use crate::output::Outbox;
+use crate::search::Search;
+use crate::snapshot_files::{SnapshotError, read_chunk};
+
+/// The damaged chunks that are being fetched.
+#[derive(Debug, Default)]
+pub(super) struct ChunkSearch {
+    pub search: Search,
+    /// The chunks that have arrived and are being written.
+    storing: BTreeSet<Digest>,
+    /// The snapshot that was last tried in place of a lost block.
+    last_covering: Option<SnapshotRef>,
+}
+
+// Damaged chunks.
+impl Snapshots {
+    /// Sends the requests for damaged chunks that are due.
+    #[inline]
+    pub fn fetch_damaged(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut Outbox) {
+        if now < self.chunks.search.deadline() {
+            return;
+        }
+        let damaged = self.catalog.damaged_chunks().iter().copied();
+        let wanted = damaged.filter(|chunk| self.catalog.uses_chunk(*chunk) && !self.chunks.storing.contains(chunk));
+        let wanted: BTreeSet<Digest> = wanted.collect();
+        let peers = if planted!("chunk-not-fetched") { BTreeSet::new() } else { consensus.peers() };
+        for (peer, digest) in self.chunks.search.poll(now, &wanted, peers).requests {
+            out.send(peer, PeerMessage::FetchChunk { digest });
+        }
+    }
+
+    /// Starts to store a peer's reply if it is a damaged chunk. Anything else in its place counts as a refusal.
+    pub(super) fn take_damaged_chunk(&mut self, from: Slot, digest: Digest, bytes: Option<&Bytes>, out: &mut Outbox) {
+        if !self.chunks.search.wants(digest) {
+            return;
+        }
+        let is_authentic = |bytes: &&Bytes| Digest::of(bytes) == digest;
+        let Some(bytes) = bytes.filter(is_authentic) else { return self.chunks.search.on_refusal(from, digest) };
+        self.chunks.search.on_found(from, digest);
+        self.chunks.storing.insert(digest);
+        out.start_job(Job::ReplaceChunk { digest, bytes: bytes.clone(), reserve: self.reserve });
+    }
+
+    /// Handles the end of that job. Returns whether the last damaged chunk of some snapshot is now repaired.
+    #[must_use]
+    pub fn on_chunk_replaced(&mut self, now: Moment, digest: Digest, result: Result<(), SnapshotError>) -> bool {
+        self.chunks.storing.remove(&digest);
+        if let Err(error) = result {
+            self.record_error(&error);
+            self.chunks.search.postpone(now, digest);
+            return false;
+        }
+        let intact_before = self.catalog.intact().count();
+        self.on_chunks_repaired([digest]);
+        self.catalog.intact().count() > intact_before
+    }
+
+    pub(super) fn on_chunks_repaired(&mut self, chunks: impl IntoIterator<Item = Digest>) {
+        for chunk in chunks {
+            self.catalog.mark_chunk_repaired(chunk);
+        }
+        if !self.catalog.has_damaged_chunk() {
+            self.last_error = None;
+        }
+        self.chunks.search.wake();
+        // The snapshots of the rewritten chunks may have been dropped in the meantime.
+        self.sweeper.request();
+    }
+
+    /// Returns whether the snapshots have damage that no peer's copy repairs. New snapshots then replace them.
+    pub fn has_lasting_damage(&self) -> bool {
+        self.catalog.has_lost_manifest() || (self.catalog.has_damaged_chunk() && self.chunks.search.has_failed())
+    }
+
+    pub fn on_peer_connected(&mut self, peer: Slot) {
+        self.chunks.search.on_connected(peer);
+    }
+}
+
+// Agreement, as far as a single peer can tell of it.
+impl Snapshots {
+    /// Tells a peer that wants a snapshot which ones are agreed. Only the crash model takes a peer's word for that.
+    pub fn send_offer(&self, to: Slot, _: &CrashConsensus, out: &mut Outbox) {
+        let agreed: Vec<SnapshotRef> = self.catalog.agreements().iter().copied().collect();
+        if !agreed.is_empty() {
+            out.send(to, PeerMessage::Offer { kept: self.announceable(), agreed });
+        }
+    }
+
+    pub fn on_offer(&mut self, agreed: &[SnapshotRef], _: &CrashConsensus) {
+        for snapshot in agreed {
+            self.catalog.add_agreement(*snapshot);
+        }
+    }
+}
+
+// Lost blocks.
+impl Snapshots {
+    /// Returns whether the snapshot of `block` is known to be agreed, and all of its chunks are intact. It reads them.
+    pub fn may_replace_blocks(&self, disk: &impl Disk, block: BlockRef) -> bool {
+        let mut agreed = self.catalog.agreed();
+        let Some(snapshot) = agreed.find(|snapshot| snapshot.manifest.block == block) else { return false };
+        snapshot.manifest.chunks.iter().all(|chunk| read_chunk(disk, chunk.digest).is_ok())
+    }
+
+    /// Returns whether a manifest below all others is lost, so that the log may have been compacted for that one.
+    pub fn has_lost_base(&self) -> bool {
+        let oldest = self.catalog.manifests().next();
+        oldest.is_some_and(|(manifest, _)| self.catalog.has_lost_manifest_below(manifest.block.height))
+    }
+
+    /// Uses the snapshots again whose blocks have rejoined the chain. Returns the highest such block, or the genesis.
+    pub fn take_back_set_aside(&mut self, is_on_chain: impl Fn(BlockRef) -> bool) -> BlockRef {
+        self.catalog.take_back_set_aside(is_on_chain)
+    }
+
+    /// Starts to fetch an agreed snapshot that covers the lost block at `height`, unless a fetch is running. Each
+    /// attempt takes the next older one, since the newest may have no intact copy.
+    pub fn fetch_covering(&mut self, height: Height, consensus: &impl ConsensusView) {
+        if !self.fetcher.is_idle() {
+            return;
+        }
+        let announced = self.announcements.known().filter(|snapshot| self.is_trusted(*snapshot, consensus));
+        let mut agreed: BTreeSet<SnapshotRef> = announced.collect();
+        agreed.extend(self.catalog.agreements());
+        agreed.retain(|snapshot| snapshot.block.height >= height && !consensus.chain().holds(snapshot.block));
+        let older = self.chunks.last_covering.and_then(|last| agreed.range(..last).next_back());
+        if let Some(snapshot) = older.or(agreed.last()).copied() {
+            self.chunks.last_covering = Some(snapshot);
+            self.fetch_from_anyone(snapshot, consensus);
+        }
+    }
+
+    /// Returns the other members and the connected peers. A chain that lacks blocks may not show the current members.
+    pub(super) fn known_peers(&self, consensus: &impl ConsensusView) -> BTreeSet<Slot> {
+        let mut peers = consensus.peers();
+        peers.extend(self.chunks.search.peers());
+        peers
+    }
+
+    /// Starts to fetch an agreed snapshot. A peer with damage of its own does not announce it, but may have all that
+    /// this replica lacks of it.
+    pub(super) fn fetch_from_anyone(&mut self, snapshot: SnapshotRef, consensus: &impl ConsensusView) {
+        let holders: Vec<Slot> = self.announcements.holders(snapshot).collect();
+        let sources = if holders.is_empty() { self.known_peers(consensus).into_iter().collect() } else { holders };
+        self.fetcher.start(snapshot, self.spec.genesis.service, sources);
+        if let Some(manifest) = self.catalog.complete_manifest(snapshot)
+            && let Some(transfer) = self.fetcher.transfer_mut()
+        {
+            transfer.on_manifest(manifest.clone(), |chunk| self.catalog.has_intact_chunk(chunk));
+        }
+    }
+}

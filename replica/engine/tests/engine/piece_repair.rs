@@ -1,0 +1,310 @@
+//! Services in which every replica has damage, and each block and chunk still has one intact copy.
+
+use std::fs;
+use std::sync::Arc;
+
+use lockstep_engine::log::copies::BlockId;
+use lockstep_engine::salvage::{Caveat, Salvage};
+use lockstep_engine::snapshot_files::manifest::{chunk_digest, is_manifest};
+use lockstep_engine::{EngineOptions, Operation};
+use lockstep_machine::ChunkSizes;
+use lockstep_types::kv::{KvReply, KvRequest};
+use lockstep_types::{Command, Digest};
+use lockstep_wal::{FileDisk, is_segment};
+
+use crate::group::byzantine::ADMIN;
+use crate::group::{Group, slot};
+
+const KEYS: u32 = 12;
+
+fn key(number: u32) -> String {
+    format!("the key number {number}.")
+}
+
+fn options() -> EngineOptions {
+    let wal = lockstep_wal::Options { segment_bytes: 256 << 10 };
+    let chunks = ChunkSizes { cut: 512, max: 1024 };
+    EngineOptions { wal, chunks, block_bytes: 32 << 10, ..EngineOptions::default() }
+}
+
+/// Starts a group that takes snapshots only on request.
+fn start(count: u32, options: EngineOptions) -> Group {
+    let mut group = Group::stopped(count, options);
+    group.genesis.snapshot_bytes = 1 << 30;
+    (1..=count).for_each(|replica| group.up(replica));
+    group
+}
+
+fn write_keys(group: &mut Group, numbers: impl IntoIterator<Item = u32>) {
+    group.until("there is a leader", |group| group.leader().is_some());
+    for number in numbers {
+        group.put(group.leader().unwrap(), key(number), 200);
+    }
+    group.until_equal();
+}
+
+/// Has a snapshot taken, and waits until all running replicas know that it is agreed.
+fn take_snapshot(group: &mut Group) {
+    let leader = group.leader().unwrap();
+    let before = group.status(leader).snapshots.agreed;
+    group.ask(leader, Operation::Command(Command::Snapshot.encode()));
+    group.until("the snapshot is agreed", |group| group.status(leader).snapshots.agreed > before);
+    group.until_quiescent();
+    group.run_for_ms(50);
+}
+
+/// Flips a bit of `text` in a file. Returns false if the file does not have it.
+fn flip_in_file(group: &Group, replica: u32, file: &str, text: &str) -> bool {
+    let path = group.folder(replica).join(file);
+    let mut bytes = fs::read(&path).unwrap();
+    let Some(at) = bytes.windows(text.len()).position(|window| window == text.as_bytes()) else { return false };
+    bytes[at] ^= 1;
+    fs::write(path, bytes).unwrap();
+    true
+}
+
+/// Damages the block that has `text`.
+pub fn damage_log(group: &Group, replica: u32, text: &str) {
+    let segments = group.files(replica, is_segment);
+    assert!(segments.iter().any(|segment| flip_in_file(group, replica, segment, text)));
+}
+
+fn damage_block(group: &Group, replica: u32, number: u32) {
+    damage_log(group, replica, &key(number));
+}
+
+/// Damages the chunk that has this key in all snapshots.
+fn damage_chunk(group: &Group, replica: u32, number: u32) {
+    for file in group.files(replica, |file| chunk_digest(file).is_some()) {
+        flip_in_file(group, replica, &file, &key(number));
+    }
+}
+
+fn has_intact_chunks(group: &Group, replica: u32) -> bool {
+    let is_intact = |file: &String| {
+        let bytes = fs::read(group.folder(replica).join(file));
+        bytes.is_ok_and(|bytes| chunk_digest(file) == Some(Digest::of(&bytes)))
+    };
+    group.files(replica, |file| chunk_digest(file).is_some()).iter().all(is_intact)
+}
+
+fn copies(group: &Group, replica: u32) -> usize {
+    group.files(replica, |file| BlockId::from_file(file).is_some()).len()
+}
+
+fn restart(group: &mut Group, replicas: &[u32], damage: impl FnOnce(&Group)) {
+    replicas.iter().for_each(|replica| group.down(*replica));
+    damage(group);
+    replicas.iter().for_each(|replica| group.up(*replica));
+}
+
+fn assert_whole(group: &mut Group, replicas: &[u32]) {
+    group.until("all are ready", |group| replicas.iter().all(|replica| group.status(*replica).not_ready.is_none()));
+    for replica in replicas {
+        for number in 0..KEYS {
+            assert!(matches!(group.get(*replica, &key(number)), KvReply::Found(_)), "r{replica} lacks key {number}");
+        }
+    }
+}
+
+/// Returns a stopped group whose logs start at a snapshot that covers all keys.
+fn compacted(options: EngineOptions) -> Group {
+    let mut group = start(3, options);
+    write_keys(&mut group, 0..KEYS);
+    for _ in 0..2 {
+        (0..70).for_each(|_| group.put(group.leader().unwrap(), "z".to_owned(), 1));
+        take_snapshot(&mut group);
+    }
+    assert!(!group.folder(1).join(lockstep_wal::segment_file(1)).exists());
+    (1..=3).for_each(|replica| group.down(replica));
+    group
+}
+
+#[test]
+fn logs_with_different_lost_blocks_fetch_only_those() {
+    let mut group = start(3, options());
+    write_keys(&mut group, 0..KEYS);
+    restart(&mut group, &[1, 2, 3], |group| {
+        for (replica, lost) in [(1, [2, 7]), (2, [4, 7]), (3, [2, 11])] {
+            lost.into_iter().for_each(|number| damage_block(group, replica, number));
+        }
+    });
+    assert_whole(&mut group, &[1, 2, 3]);
+    for replica in 1..=3 {
+        assert_eq!(group.reported(replica), [lockstep_wal::segment_file(1)]);
+        assert_eq!(copies(&group, replica), 2);
+    }
+
+    // The copies make the next start complete, without any peer.
+    group.until("the recoveries end", |group| (1..=3).all(|replica| !group.folder(replica).join("owed").exists()));
+    let head = group.status(1).head;
+    (1..=3).for_each(|replica| group.down(replica));
+    group.up(1);
+    assert_eq!((group.status(1).head, group.folder(1).join("owed").exists()), (head, false));
+
+    // Two snapshots later, neither the damage nor the copies are left.
+    (2..=3).for_each(|replica| group.up(replica));
+    group.until("the damage is compacted", |group| {
+        (1..=3).all(|replica| copies(group, replica) == 0 && group.status(replica).snapshots.last_error.is_none())
+    });
+    restart(&mut group, &[1, 2, 3], |_| {});
+    assert_whole(&mut group, &[1, 2, 3]);
+    assert!((1..=3).all(|replica| group.reported(replica).is_empty()));
+}
+
+#[test]
+fn block_without_any_copy_is_waited_for() {
+    let mut group = start(3, options());
+    write_keys(&mut group, 0..KEYS);
+    group.down(3);
+    restart(&mut group, &[1, 2], |group| (1..=2).for_each(|replica| damage_block(group, replica, 5)));
+    group.run_for_ms(20_000);
+    assert_eq!(group.leader(), None);
+    group.up(3);
+    assert_whole(&mut group, &[1, 2, 3]);
+}
+
+#[test]
+fn agreed_snapshot_replaces_a_block_without_any_copy() {
+    for keeps_agreement in [true, false] {
+        let mut group = start(3, options());
+        write_keys(&mut group, 0..6);
+        take_snapshot(&mut group);
+        write_keys(&mut group, 6..KEYS);
+        restart(&mut group, &[1, 2, 3], |group| {
+            for replica in 1..=3 {
+                damage_block(group, replica, 3);
+                damage_block(group, replica, 7 + replica);
+                if !keeps_agreement {
+                    fs::remove_file(group.folder(replica).join("agreed")).unwrap();
+                }
+            }
+        });
+        assert_whole(&mut group, &[1, 2, 3]);
+    }
+}
+
+#[test]
+fn sole_voter_starts_if_a_snapshot_covers_its_damage() {
+    let mut group = start(1, options());
+    write_keys(&mut group, 0..6);
+    take_snapshot(&mut group);
+    write_keys(&mut group, 6..KEYS);
+    restart(&mut group, &[1], |group| damage_block(group, 1, 3));
+    assert_whole(&mut group, &[1]);
+}
+
+#[test]
+fn replicas_without_a_state_exchange_their_intact_chunks() {
+    for running in [&[1, 2, 3][..], &[1, 2]] {
+        let mut group = compacted(options());
+        for (replica, number) in [(1, 0), (2, 4), (3, 8)] {
+            damage_chunk(&group, replica, number);
+        }
+        running.iter().for_each(|replica| group.up(*replica));
+        assert!(running.iter().all(|replica| group.status(*replica).divergence.is_some()));
+        assert_whole(&mut group, running);
+        for replica in running {
+            assert!(has_intact_chunks(&group, *replica));
+            assert_eq!(group.status(*replica).snapshots.counters.installed, 0, "only the chunk is fetched");
+        }
+    }
+}
+
+#[test]
+fn one_intact_manifest_is_enough() {
+    let mut group = compacted(options());
+    for replica in 1..=2 {
+        for file in group.files(replica, is_manifest) {
+            fs::remove_file(group.folder(replica).join(file)).unwrap();
+        }
+    }
+    damage_chunk(&group, 3, 1);
+    (1..=3).for_each(|replica| group.up(replica));
+    assert_whole(&mut group, &[1, 2, 3]);
+}
+
+#[test]
+fn chunks_outlive_their_lost_manifests() {
+    let mut group = compacted(options());
+    for file in group.files(1, is_manifest) {
+        fs::remove_file(group.folder(1).join(file)).unwrap();
+    }
+    damage_chunk(&group, 1, 1);
+    damage_chunk(&group, 2, 7);
+    // Replica 1 has the only copy of a chunk, and no manifest that names it.
+    let chunks = |group: &Group| group.files(1, |file| chunk_digest(file).is_some());
+    let before = chunks(&group);
+    for _ in 0..2 {
+        group.up(1);
+        (0..500).for_each(|_| group.turn());
+        group.down(1);
+    }
+    assert_eq!(chunks(&group), before);
+
+    (1..=2).for_each(|replica| group.up(replica));
+    assert_whole(&mut group, &[1, 2]);
+}
+
+#[test]
+fn scrub_repairs_the_active_segments_before_a_restart_needs_them() {
+    let mut group = start(3, EngineOptions { scrub_pause: 100_000, ..options() });
+    // No snapshot can be written, so only the copies can repair the logs.
+    (1..=3).for_each(|replica| group.hosts.get_mut(&slot(replica)).unwrap().full = true);
+    write_keys(&mut group, 0..KEYS);
+    (1..=3).for_each(|replica| damage_block(&group, replica, replica));
+    group.until("each has fetched its block", |group| (1..=3).all(|replica| copies(group, replica) == 1));
+    assert!((1..=3).all(|replica| group.reported(replica) == [lockstep_wal::segment_file(1)]));
+
+    let head = group.status(1).head;
+    restart(&mut group, &[1, 2, 3], |_| {});
+    assert!((1..=3).all(|replica| group.status(replica).head >= head));
+    assert_whole(&mut group, &[1, 2, 3]);
+}
+
+#[test]
+fn byzantine_logs_with_different_lost_blocks_repair_each_other() {
+    let mut group = Group::byzantine(options());
+    let mut session = group.open_session(1, ADMIN);
+    for number in 0..6 {
+        let put = KvRequest::Put { key: "k".into(), value: key(number).into() };
+        group.signed(1, ADMIN, session.next(put)).unwrap();
+    }
+    group.run_for_ms(50);
+    restart(&mut group, &[1, 2, 3, 4], |group| {
+        for replica in 1..=4 {
+            // Each block is intact on only one replica.
+            (2..6).filter(|number| *number != replica + 1).for_each(|number| damage_block(group, replica, number));
+        }
+    });
+    group.until_ready(&[1, 2, 3, 4]);
+    assert!((1..=4).all(|replica| group.version(replica) == 6));
+}
+
+#[test]
+fn recovery_combines_the_directories() {
+    let mut group = compacted(EngineOptions { chunks: ChunkSizes::default(), ..options() });
+    (1..=3).for_each(|replica| group.up(replica));
+    write_keys(&mut group, KEYS..KEYS + 4);
+    let before = group.status(1);
+    (1..=3).for_each(|replica| group.down(replica));
+    damage_chunk(&group, 1, 0);
+    for replica in 1..=2 {
+        damage_block(&group, replica, KEYS + replica);
+    }
+    for manifest in group.manifests(2) {
+        fs::remove_file(group.folder(2).join(manifest.file())).unwrap();
+    }
+    let open = |replica: u32| Arc::new(FileDisk::open(group.folder(replica)).unwrap());
+
+    for replica in 1..=2 {
+        let alone = Salvage::open(open(replica)).map(|salvage| salvage.head());
+        assert!(alone.unwrap_err().to_string().contains("no snapshot that is readable"));
+    }
+    for salvage in Salvage::open_all(vec![open(1), open(2)]) {
+        let salvage = salvage.unwrap();
+        assert_eq!((salvage.head().height, &salvage.caveats[..]), (before.head, &[] as &[Caveat]));
+        let state = salvage.replay(Arc::clone(&group.hosts[&slot(1)].machine), None).unwrap();
+        assert_eq!(state.digest(), before.digest);
+    }
+}
