@@ -107,7 +107,10 @@ kinds! {
         BadSector "unreadable log sectors",
         Misread "misdirected reads",
         SegmentTruncated "log segments truncated or deleted",
-        QuorumDamaged "disks damaged beyond the fault tolerance",
+        QuorumDamaged "services with damage to the disks of all replicas",
+        AllReplicasDamaged "services in which every running replica lost a needed piece",
+        DamagedWithVoterDown "such damage with a voter that stays down",
+        DamagedWithVoterBehind "such damage with a voter behind the snapshot",
         MinorityDown "faulty minority: down",
         MinorityInboundCut "faulty minority: inbound partition",
         MinorityOutboundCut "faulty minority: outbound partition",
@@ -369,6 +372,8 @@ const SHARED: &[Kind] = &[
     Kind::VeryOld,
     Kind::WallJump,
     Kind::ClientCrash,
+    Kind::AllReplicasDamaged,
+    Kind::DamagedWithVoterDown,
 ];
 
 /// The kinds of the other groups that runs with the etcd machine or with applications must cause too.

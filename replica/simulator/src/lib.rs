@@ -95,6 +95,7 @@ pub mod byzantine;
 pub mod checkers;
 mod client;
 pub mod counters;
+mod damage;
 pub mod disk;
 pub mod etcd;
 mod generator;

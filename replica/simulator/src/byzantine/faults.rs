@@ -200,6 +200,19 @@ impl World {
         }
     }
 
+    /// Ends a process, and leaves its disk without unsynced writes.
+    pub(super) fn stop_at_rest(&mut self, host: usize, power: bool) {
+        let this = &mut self.hosts[host];
+        // If a power cut loses the sync marker of a batch, damage to the batch looks like a torn write, which is
+        // outside the fault model.
+        if let Some(process) = this.running.as_mut().filter(|_| power) {
+            process.writer.flush_marker().expect("the disks of these runs do not fail");
+        }
+        this.disk.complete();
+        self.crash(host, power);
+        self.hosts[host].disk.write_back();
+    }
+
     /// Corrupts or truncates a log segment. The replica can detect that, so it must still not contradict itself.
     pub(super) fn corrupt(&mut self, host: usize) {
         let is_healthy = self.hosts[host].engine().is_some_and(|engine| !engine.is_recovering());
@@ -207,16 +220,8 @@ impl World {
             return;
         }
         let power = self.random.percent(50);
-        let this = &mut self.hosts[host];
-        // If a power cut loses the sync marker of a batch, damage to the batch looks like a torn write, which is
-        // outside the fault model.
-        if power && this.running.as_mut().is_none_or(|process| process.writer.flush_marker().is_err()) {
-            return;
-        }
-        this.disk.complete();
-        self.crash(host, power);
+        self.stop_at_rest(host, power);
         let (this, random) = (&mut self.hosts[host], &mut self.random);
-        this.disk.write_back();
         let Some((any_segment, _)) = written_segment(&this.disk, 1, random) else { return };
         let (segment, begin, end) =
             sometimes_last_batch(&this.disk, random).unwrap_or((any_segment, 0, self.plan.segment_bytes));

@@ -44,6 +44,7 @@ pub(super) enum Phase {
 impl World {
     /// Ends the fault phase.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
+        self.damage_quorum();
         self.trace.line(self.now, format_args!("the faults end"));
         self.phase = Phase::Administering { until: self.now + PHASE_TIMEOUT + self.plan.phase_delay() };
         (self.network.cut_until, self.plan.very_old) = (0, 0);
@@ -98,7 +99,8 @@ impl World {
     }
 
     fn have_all_reached(&self, height: Height) -> bool {
-        let mut correct = self.member_hosts().into_iter().map(|host| &self.hosts[host]).filter(|it| it.is_correct());
+        let members = self.member_hosts().into_iter().map(|host| &self.hosts[host]);
+        let mut correct = members.filter(|host| host.is_correct() && !host.is_gone);
         let has_reached = |engine: &Engine<SimDisk>| {
             let has_state = engine.divergence().is_none_or(|found| found.state == StateDoubt::Over);
             engine.progress().applied >= height && has_state && !engine.is_recovering() && !engine.is_rebuilding()

@@ -16,6 +16,7 @@
 //! | `clients`, `admin`, `council`, `frames` | signed requests, client keys and membership changes |
 //! | `old_epochs` | forged receipts of the first epoch, for new clients |
 //! | `faults` | crashes, partitions, clocks and damaged disks |
+//! | `quorum_damage` | damage to the disks of all correct replicas at once |
 //! | `liveness` | the checks after the fault phase |
 //!
 //! `checkers::signed` has the safety checks.
@@ -32,6 +33,7 @@ mod machine;
 mod network;
 mod old_epochs;
 mod plan;
+mod quorum_damage;
 mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -124,6 +124,7 @@ impl Plan {
         self.byzantine = ByzantinePlan { faulty, ..ByzantinePlan::default() };
         self.peer_links = Link { latency: (100, 500), loss: 0, duplicate: 0, reorder: 0, late: 0 };
         (self.scenario, self.faults, self.very_old) = (Scenario::Collusion, Faults::default(), 0);
+        self.quorum_damage = false;
         self
     }
 }

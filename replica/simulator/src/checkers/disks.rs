@@ -6,10 +6,12 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use lockstep_engine::log::copies::{BlockCopy, BlockId};
+use lockstep_engine::log::index::indexed_segment;
 use lockstep_engine::log::recovery;
 use lockstep_engine::snapshot_files::manifest::{Manifest, chunk_digest, chunk_file, is_base_manifest, is_manifest};
 use lockstep_types::{Block, BlockRef, Configuration, Digest, Height, View, codec};
-use lockstep_wal::Disk as _;
+use lockstep_wal::{Disk as _, OpenError, RecoveredRecord, WalId};
 
 use super::quorums::is_majority;
 use super::{Checkers, ReplicaHistory, Violation, index, require, slot};
@@ -89,11 +91,15 @@ impl Checkers {
         if let Ok(file) = copy.read(recovery::FILE) {
             failure = decode_recovery_file(&mut durable, file.into()).err();
         }
-        let read = lockstep_wal::read(&copy, &self.ids[replica], &mut |record| {
+        let mut visit = |record: RecoveredRecord| {
             if let Err(reason) = decode_record(&mut durable, &mut self.decoded, base, record.kind, record.payload) {
                 failure.get_or_insert(reason);
             }
-        });
+        };
+        let read = match self.replicas[replica].was_damaged {
+            false => lockstep_wal::read(&copy, &self.ids[replica], &mut visit),
+            true => self.read_repaired_log(replica, &copy, &mut durable),
+        };
         match read {
             Ok(metadata) => {
                 if let Some(reason) = metadata.and_then(|metadata| decode_batch_metadata(&mut durable, metadata).err())
@@ -112,16 +118,66 @@ impl Checkers {
         }
     }
 
+    /// Decodes a log that has been damaged at some time. It may have gaps, copies of single blocks, and blocks that
+    /// were written again, so its chain follows from the hashes and not from the order. Returns the last batch's
+    /// metadata.
+    fn read_repaired_log(
+        &mut self,
+        replica: usize,
+        disk: &SimDisk,
+        durable: &mut DurableLog,
+    ) -> Result<Option<Bytes>, OpenError> {
+        let mut stored: BTreeMap<Digest, (BlockRef, Digest)> = BTreeMap::new();
+        let mut add_block = |block: Block| _ = stored.insert(block.hash(), (block.reference(), block.header().parent));
+        let mut visit = |record: RecoveredRecord| {
+            if record.kind == 1 {
+                add_block(Block::decode(record.payload).expect("an intact record decodes"));
+            }
+        };
+        let metadata = lockstep_wal::read_damaged(disk, &self.ids[replica], &mut &mut visit)?;
+        let files = disk.list().expect("the simulated disk lists its files");
+        for id in files.iter().filter_map(|file| BlockId::from_file(file)) {
+            BlockCopy::load(disk, id).into_iter().for_each(|copy| add_block(copy.block));
+        }
+
+        // A replica that has not read a damaged segment still has its chain. It fetches a block when it needs it.
+        for (segment, blocks) in &self.replicas[replica].indexed_blocks {
+            if has_index(&files, segment) {
+                stored.extend(blocks.iter().map(|(block, parent)| (block.hash, (*block, *parent))));
+            }
+        }
+
+        // Until the log is repaired, the replica can acknowledge any block below a gap.
+        durable.replaced = stored.values().map(|(block, _)| *block).collect();
+        let head = metadata.clone().and_then(|metadata| decode_head(metadata).ok()).unwrap_or(BlockRef::GENESIS);
+        let base = durable.head();
+        let chain_to = |head: Digest| {
+            let mut above_base = Vec::new();
+            let mut next = head;
+            while let Some((block, parent)) = stored.get(&next).filter(|(block, _)| block.height > base.height) {
+                above_base.push(*block);
+                next = *parent;
+            }
+            (next == base.hash).then_some(above_base)
+        };
+        // A log with a gap still has the chain below that gap.
+        let below_gap = || stored.keys().filter_map(|hash| chain_to(*hash)).max_by_key(|chain| chain.first().copied());
+        let above_base = chain_to(head.hash).or_else(below_gap).unwrap_or_default();
+        durable.blocks.extend(above_base.into_iter().rev());
+        Ok(metadata)
+    }
+
     /// Checks that the newest snapshot on the disk is complete and belongs to a committed block, and returns the blocks
     /// that it covers. The log base of a fenced replica has a manifest but no chunks.
     fn snapshot(&self, replica: usize, disk: &SimDisk) -> Result<Vec<BlockRef>, Violation> {
         let me = slot(replica);
         let files = disk.list().expect("the simulated disk lists its files");
-        let manifests = files.iter().filter(|file| is_manifest(file) || is_base_manifest(file));
+        let damaged = &self.replicas[replica].damaged_files;
+        let is_lost = |file: &String| damaged.contains(file) && read_manifest(disk, file).is_none();
+        let manifests = files.iter().filter(|file| (is_manifest(file) || is_base_manifest(file)) && !is_lost(file));
         // The file names end with the height.
         let Some(file) = manifests.max_by_key(|file| file.rsplit('-').next()) else { return Ok(Vec::new()) };
-        let manifest = disk.read(file).ok().and_then(|bytes| Manifest::from_file(bytes).ok());
-        let Some(manifest) = manifest else {
+        let Some(manifest) = read_manifest(disk, file) else {
             return Err(Violation {
                 property: "snapshots are complete",
                 detail: format!("{me}: {file} does not decode"),
@@ -131,7 +187,7 @@ impl Checkers {
         for chunk in chunks {
             let chunk_name = chunk_file(chunk.digest);
             require!(
-                holds_chunk(disk, &chunk_name) || self.corrupt_chunk(replica) == Some(&chunk_name),
+                holds_chunk(disk, &chunk_name) || damaged.contains(&chunk_name),
                 "snapshots are complete",
                 "{me}: {file} refers to chunk {}, which is missing or corrupt",
                 chunk.digest
@@ -250,7 +306,59 @@ impl Checkers {
     ) -> Result<(), Violation> {
         let durable = self.replay(replica, disk.synced_copy(), counters)?;
         self.replicas[replica].corrupt_log = Some(durable.head());
+        self.replicas[replica].was_damaged = true;
+        self.replayed[replica] = None;
         Ok(())
+    }
+
+    /// Records damage to any file. `intact` holds the disk before it.
+    pub fn on_file_damaged(
+        &mut self,
+        replica: usize,
+        file: &str,
+        intact: &SimDisk,
+        counters: &mut Counters,
+    ) -> Result<(), Violation> {
+        // Without a manifest, the log may have no base.
+        let affects_log = lockstep_wal::is_segment(file) || is_manifest(file);
+        if affects_log && !self.has_corrupt_log(replica) {
+            self.on_log_corrupted(replica, intact, counters)?;
+            // A fetched snapshot that the log has not recorded yet is nothing that the replica owes.
+            let metadata = lockstep_wal::read(intact, &self.ids[replica], &mut |_| {}).expect("the log was intact");
+            let recorded_head = metadata.and_then(|metadata| decode_head(metadata).ok());
+            self.replicas[replica].corrupt_log = Some(recorded_head.unwrap_or(BlockRef::GENESIS));
+        }
+        self.replicas[replica].damaged_files.insert(file.to_owned());
+        if has_index(&intact.list().expect("the simulated disk lists its files"), file) {
+            let mut blocks = Vec::new();
+            let mut visit = |record: RecoveredRecord| {
+                if record.kind == 1 && lockstep_wal::segment_file(record.location.segment()) == file {
+                    let block = Block::decode(record.payload).expect("an intact record decodes");
+                    blocks.push((block.reference(), block.header().parent));
+                }
+            };
+            lockstep_wal::read(intact, &self.ids[replica], &mut visit).expect("the log was intact");
+            self.replicas[replica].indexed_blocks.insert(file.to_owned(), blocks);
+        }
+        if chunk_digest(file).is_some() {
+            self.on_chunk_corrupted(replica, file.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Returns whether a replica's log has been damaged at any time. The damage stays until it is compacted.
+    pub fn was_log_damaged(&self, replica: usize) -> bool {
+        self.replicas[replica].was_damaged
+    }
+
+    /// Returns whether a replica may have started without reading a damaged segment.
+    pub fn has_unread_damage(&self, replica: usize) -> bool {
+        !self.replicas[replica].indexed_blocks.is_empty()
+    }
+
+    /// Returns the owner of a replica's log.
+    pub fn log_id(&self, replica: usize) -> &WalId {
+        &self.ids[replica]
     }
 
     /// Returns whether a replica's log was corrupted and has not recovered yet.
@@ -260,32 +368,40 @@ impl Checkers {
 
     /// Records that a snapshot chunk was corrupted.
     pub fn on_chunk_corrupted(&mut self, replica: usize, file: String) {
-        self.replicas[replica].corrupt_chunk = Some((file, None));
+        let history = &mut self.replicas[replica];
+        history.damaged_files.insert(file.clone());
+        history.corrupt_chunks.insert(file);
+        history.chunks_checked_in = None;
     }
 
-    /// Returns the name of a replica's corrupted chunk, until that chunk is repaired or removed.
+    /// Returns the name of one of a replica's corrupted chunks, until all are repaired or removed.
     pub fn corrupt_chunk(&self, replica: usize) -> Option<&String> {
-        self.replicas[replica].corrupt_chunk.as_ref().map(|(file, _)| file)
+        self.replicas[replica].corrupt_chunks.first()
     }
 
-    /// Returns whether a snapshot on the disk needs the corrupted chunk. No replica reads an unreferenced chunk.
+    /// Returns whether a snapshot on the disk needs a corrupted chunk. No replica reads an unreferenced chunk.
     pub fn lacks_chunk(&self, replica: usize, disk: &SimDisk) -> bool {
-        self.corrupt_chunk(replica).is_some_and(|file| is_needed(&disk.synced_copy(), file))
+        self.replicas[replica].corrupt_chunks.iter().any(|file| is_needed(&disk.synced_copy(), file))
     }
 
-    /// Clears the record of a corrupted chunk that has been rewritten or removed. Returns whether it did.
+    /// Clears the records of the corrupted chunks that have been rewritten, or removed with their snapshots. Returns
+    /// whether there were any.
     pub fn check_chunk_repaired(&mut self, replica: usize, disk: &SimDisk) -> bool {
-        let Some((file, seen)) = &mut self.replicas[replica].corrupt_chunk else { return false };
-        let disk = disk.synced_copy();
-        let contents = disk.contents();
-        if seen.replace(contents.clone()) == Some(contents) {
+        let history = &mut self.replicas[replica];
+        if history.corrupt_chunks.is_empty() {
             return false;
         }
-        let repaired = disk.len(file).is_err() || holds_chunk(&disk, file);
-        if repaired {
-            self.replicas[replica].corrupt_chunk = None;
+        let disk = disk.synced_copy();
+        if history.chunks_checked_in.replace(disk.contents()) == Some(disk.contents()) {
+            return false;
         }
-        repaired
+        let is_repaired =
+            |file: &String| holds_chunk(&disk, file) || (disk.len(file).is_err() && !is_needed(&disk, file));
+        let repaired: Vec<String> = history.corrupt_chunks.extract_if(.., is_repaired).collect();
+        for file in &repaired {
+            history.damaged_files.remove(file);
+        }
+        !repaired.is_empty()
     }
 
     /// Checks a corrupted log whose replica reports that recovery is over. The log must again hold the blocks that the
@@ -365,9 +481,15 @@ impl Checkers {
 fn is_needed(disk: &SimDisk, file: &str) -> bool {
     let files = disk.list().expect("the simulated disk lists its files");
     let manifests = files.iter().filter(|file| is_manifest(file));
-    let manifests = manifests.filter_map(|file| Manifest::from_file(disk.read(file).ok()?).ok());
+    let manifests = manifests.filter_map(|file| read_manifest(disk, file));
     let mut chunks = manifests.flat_map(|manifest| manifest.chunks);
     chunks.any(|chunk| chunk_file(chunk.digest) == file)
+}
+
+/// Returns a manifest, unless its file is damaged.
+fn read_manifest(disk: &SimDisk, file: &str) -> Option<Manifest> {
+    let bytes = disk.read(file).ok()?;
+    Manifest::from_file(bytes.clone()).ok().filter(|manifest| manifest.to_file() == bytes)
 }
 
 /// Returns whether a chunk exists and matches the digest in its name.
@@ -445,6 +567,19 @@ fn decode_batch_metadata(durable: &mut DurableLog, metadata: Bytes) -> Result<()
     durable.timeout = durable.timeout.max(timeout);
     durable.lead = durable.lead.max(lead);
     Ok(())
+}
+
+/// Returns whether the index of a segment is among `files`.
+fn has_index(files: &[String], segment: &str) -> bool {
+    let mut indexed = files.iter().filter_map(|file| indexed_segment(file));
+    indexed.any(|number| lockstep_wal::segment_file(number) == segment)
+}
+
+/// Returns the head of the log from batch metadata.
+fn decode_head(metadata: Bytes) -> Result<BlockRef, lockstep_types::DecodeError> {
+    let mut reader = codec::Reader::new(metadata);
+    reader.u8("version")?;
+    Ok(BlockRef { view: reader.view("head")?, height: reader.height("head")?, hash: reader.digest("head")? })
 }
 
 /// Returns the Timeout and Lead views from batch metadata. Its fields are version, head, highest rank, Timeout and

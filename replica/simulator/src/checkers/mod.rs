@@ -137,7 +137,15 @@ struct ReplicaHistory {
     corrupt_log: Option<BlockRef>,
     /// The name of a corrupted snapshot chunk, and the disk contents when the chunk was last examined. Cleared when the
     /// chunk is repaired or removed.
-    corrupt_chunk: Option<(String, Option<Contents>)>,
+    corrupt_chunks: BTreeSet<String>,
+    /// The contents of the disk when those chunks were last checked.
+    chunks_checked_in: Option<Contents>,
+    /// The files that are allowed to be damaged.
+    damaged_files: BTreeSet<String>,
+    /// The blocks of each damaged segment that has an index, with their parents. A start may trust the index.
+    indexed_blocks: BTreeMap<String, Vec<(BlockRef, Digest)>>,
+    /// Whether its log has ever been corrupted.
+    was_damaged: bool,
     /// Whether the simulator has requested a bit flip in its state and the replica has not yet reported the repair.
     tainted: bool,
     /// Whether it has ever been tainted.

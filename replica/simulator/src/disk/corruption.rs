@@ -1,12 +1,107 @@
 //! Corruption of stored data: flipped bits, lost or misdirected writes, unreadable sectors, and truncated or deleted
 //! files.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::{File, SECTOR, SimDisk};
 use crate::random::Random;
 
+/// The unit in which a device fails to read.
+const PAGE: u64 = 4096;
+
+/// One way to damage a file. `at` is an offset within the sector or the page that is hit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Harm {
+    /// One bit flips.
+    FlipBit {
+        /// The offset of its byte.
+        at: u64,
+        /// Its position in that byte.
+        bit: u8,
+    },
+    /// A write is lost.
+    ZeroSector {
+        /// An offset in the sector.
+        at: u64,
+    },
+    /// A write goes to the wrong sector.
+    MisdirectSector {
+        /// An offset in that sector.
+        at: u64,
+        /// An offset in the sector whose contents it gets.
+        from: u64,
+    },
+    /// The device cannot read a page.
+    MakeUnreadable {
+        /// An offset in the page.
+        at: u64,
+    },
+    /// The file loses its end.
+    Truncate {
+        /// The remaining length. Zero deletes the file.
+        len: u64,
+    },
+}
+
+impl Harm {
+    /// Returns the bytes that may no longer be read as they were written.
+    pub fn range(self) -> Range<u64> {
+        let unit_around = |at: u64, size: u64| at / size * size..at / size * size + size;
+        match self {
+            Harm::FlipBit { at, .. } => at..at + 1,
+            Harm::ZeroSector { at } | Harm::MisdirectSector { at, .. } => unit_around(at, SECTOR),
+            Harm::MakeUnreadable { at } => unit_around(at, PAGE),
+            // A log is read in whole pages.
+            Harm::Truncate { len } => len / PAGE * PAGE..u64::MAX,
+        }
+    }
+}
+
 impl SimDisk {
+    /// Damages a file, unless an earlier harm has removed that part of it. The disk must have no unsynced writes.
+    pub fn harm(&self, name: &str, harm: Harm) {
+        let mut layers = self.layers();
+        assert!(layers.journal.is_empty(), "the disk has no unsynced writes");
+        let Some(mut file) = layers.synced.get(name).cloned() else { return };
+        let mut bytes = vec![0; file.len()];
+        file.read(0, &mut bytes);
+        let clip = |range: Range<u64>| (range.start as usize).min(bytes.len())..(range.end as usize).min(bytes.len());
+        let hit = clip(harm.range());
+        if hit.is_empty() {
+            return;
+        }
+        match harm {
+            Harm::FlipBit { bit, .. } => file.write(hit.start, &[bytes[hit.start] ^ 1 << bit]),
+            Harm::ZeroSector { .. } => file.write(hit.start, &vec![0; hit.len()]),
+            Harm::MisdirectSector { from, .. } => {
+                let mut sector = bytes[clip(Harm::ZeroSector { at: from }.range())].to_vec();
+                sector.resize(hit.len(), 0);
+                file.write(hit.start, &sector);
+            }
+            Harm::MakeUnreadable { .. } => file.make_unreadable(hit.start),
+            Harm::Truncate { len } => file = File::of(&bytes[..bytes.len().min(len as usize)]),
+        }
+        let layers = &mut *layers;
+        for files in [&mut layers.synced, &mut layers.cache] {
+            match harm {
+                Harm::Truncate { len: 0 } => drop(Arc::make_mut(files).remove(name)),
+                _ => drop(Arc::make_mut(files).insert(name.into(), file.clone())),
+            }
+        }
+    }
+
+    /// Draws an offset in a nonzero sector of a file.
+    pub fn draw_written_byte(&self, name: &str, random: &mut Random) -> Option<u64> {
+        let file = self.layers().synced.get(name)?.clone();
+        let mut bytes = vec![0; file.len()];
+        file.read(0, &mut bytes);
+        let sectors = (0..).step_by(SECTOR as usize).zip(bytes.chunks(SECTOR as usize));
+        let written: Vec<(u64, &[u8])> = sectors.filter(|(_, sector)| sector.iter().any(|byte| *byte != 0)).collect();
+        let (start, sector) = (!written.is_empty()).then(|| random.pick(&written))?;
+        Some(start + random.below(sector.len() as u64))
+    }
+
     /// Corrupts one nonzero sector of a file in the byte range `from..to`, and returns its offset.
     ///
     /// The sector is zeroed (a lost write), overwritten with another sector (a misdirected write), or has one bit

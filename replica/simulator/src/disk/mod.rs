@@ -32,6 +32,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use lockstep_wal::{Disk, FileId};
 
 use crate::random::Random;
+pub use corruption::Harm;
 pub use crash::Lost;
 pub use errors::DiskFailure;
 use file::{Data, File, pieces};

@@ -188,6 +188,7 @@ impl Plan {
             (self.micros_per_kib, self.very_old, self.disk, self.drift) = (0, 0, (100, 300), 0);
             (self.crash_new_leader, self.crash_after_install, self.crash_while_sending) = (0, 0, 0);
             (self.break_transfer, self.faulty_minority) = (0, false);
+            self.quorum_damage = false;
         }
         self
     }

@@ -128,8 +128,7 @@ pub struct Plan {
     pub crash_after_install: u64,
     /// The percentage of snapshot chunks during which the sender or the receiver crashes, or the two are partitioned.
     pub break_transfer: u64,
-    /// Whether disks may be damaged even if that leaves no intact quorum. The service may then halt, but must stay
-    /// safe.
+    /// Whether the files of all replicas are damaged at once, at some point of the run.
     pub quorum_damage: bool,
     /// The probability, per mille, that a process crashes partway through sending the messages of one poll.
     pub crash_while_sending: u64,
@@ -258,6 +257,14 @@ impl Plan {
             Scenario::Collusion => plan.into_short(random).into_byzantine(random).into_collusion(),
             Scenario::OldKeys => plan.into_short(random).into_byzantine(random).into_collusion().into_old_keys(),
         };
+        // These faults cost a replica its data, and all disks are damaged only while every replica has its data.
+        if plan.quorum_damage && Random::new(!random.clone().number()).percent(70) {
+            let Faults { disk_loss, restore, bit_flip, corruption, disk_errors, misread, .. } = &mut plan.faults;
+            for fault in [disk_loss, restore, bit_flip, corruption, disk_errors, misread] {
+                *fault = None;
+            }
+            plan.replicas = plan.replicas.max(3);
+        }
         // With the tiny sizes of `draw_spill`, a replica waits for the disk after almost every task. Unless the run
         // has only a few blocks, it needs tasks of the production size to follow a leader whose state is in memory.
         if plan.spills && (plan.load_after_faults || matches!(scenario, Scenario::Chaos | Scenario::Life)) {

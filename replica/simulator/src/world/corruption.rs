@@ -32,16 +32,10 @@ const METADATA_PERCENT: u64 = 25;
 const LAST_BATCH_PERCENT: u64 = 30;
 
 impl World {
-    /// Corrupts a voter's log or one of its snapshot chunks. The other voters must form a healthy quorum, unless the
-    /// plan allows quorum damage.
+    /// Corrupts a voter's log or one of its snapshot chunks, if the other voters form a healthy quorum.
     pub(super) fn corrupt(&mut self, victim: usize) -> Result<(), Violation> {
-        let keeps_quorum = self.has_quorum_without(victim);
-        if self.may_be_damaged(victim) && (keeps_quorum || self.may_damage_quorum()) {
+        if self.may_be_damaged(victim) && self.has_quorum_without(victim) {
             self.damage(victim)?;
-            if !keeps_quorum && !self.is_healthy(victim) {
-                self.quorum_damaged = true;
-                self.counters.add(Kind::QuorumDamaged);
-            }
         }
         Ok(())
     }
@@ -62,7 +56,8 @@ impl World {
         if kind < BAD_SECTOR_PERCENT && (!self.sync_marker(victim)? || self.make_log_sector_unreadable(victim)) {
             return Ok(());
         }
-        if !self.crash_at_rest(victim)? {
+        let power = self.random.percent(50);
+        if !self.stop_at_rest(victim, power)? {
             return Ok(());
         }
         // A tainted replica rebuilds its state from its log. If that log is lost while a third replica is down, no
@@ -105,8 +100,7 @@ impl World {
 
     /// Kills the victim as soon as its last commit has returned, or cuts its power once the sync marker of that batch
     /// is durable. The disk then has no unsynced writes. Returns false if a disk error stopped the process first.
-    pub(super) fn crash_at_rest(&mut self, victim: usize) -> Result<bool, Violation> {
-        let power = self.random.percent(50);
+    pub(super) fn stop_at_rest(&mut self, victim: usize, power: bool) -> Result<bool, Violation> {
         if power && !self.sync_marker(victim)? {
             return Ok(false);
         }
@@ -201,7 +195,9 @@ impl World {
             counters.damaged == before.damaged
                 || self.hosts[replica].disk.has_failed()
                 || (self.hosts[replica].disk.has_misread() && counters.damaged == 1)
-                || self.checkers.corrupt_chunk(replica).is_some(),
+                || self.checkers.corrupt_chunk(replica).is_some()
+                || self.checkers.was_log_damaged(replica)
+                || self.hosts[replica].disk.has_bad_sector(),
             "no errors on a healthy disk",
             "{} reports an intact file as damaged",
             slot(replica)

@@ -152,8 +152,11 @@ impl World {
         let leads = before != RoleName::Leader && progress.role == RoleName::Leader;
         // Voters that are compiling code are no better candidates.
         let others_stall = self.plan.machine.is_some_and(|machine| machine.runs_code && machine.compile > 0);
+        // Nor are voters that have lost data themselves.
+        let others_lack_data = (0..self.hosts.len()).any(|other| other != replica && self.lacks_data(other));
+        let has_no_rival = others_stall || (self.plan.quorum_damage && others_lack_data);
         require!(
-            !was_fenced || !leads || others_stall || self.is_far_ahead(replica, progress.head),
+            !was_fenced || !leads || has_no_rival || self.is_far_ahead(replica, progress.head),
             "a fenced replica leads only as a last resort",
             "{me} becomes leader of view {} in this state: {found}",
             progress.view

@@ -110,6 +110,8 @@ pub(super) enum Event {
     },
     /// The simulated operator reconciles.
     Operate,
+    /// The disks of all replicas are damaged.
+    DamageQuorum,
     /// The fault phase ends.
     Heal,
     /// Progress is checked halfway through, or at the end of, the load that follows the fault phase.
@@ -150,6 +152,7 @@ impl Event {
             | Event::RestoreLinks
             | Event::Crash { .. }
             | Event::Operate
+            | Event::DamageQuorum
             | Event::Heal
             | Event::CheckProgress { .. }
             | Event::EndObservation

@@ -32,6 +32,7 @@ impl World {
             self.after(5 * SECOND, Event::Heal);
             return Ok(());
         }
+        self.damage_quorum(true)?;
         self.trace.line(self.now, format_args!("all faults end"));
         self.restore_links();
         self.client_cut_until.iter_mut().for_each(|row| row.fill(0));
@@ -45,7 +46,7 @@ impl World {
             host.disk.heal();
         }
         self.checkpoint_height = self.checkers.height();
-        if self.is_quorum_damaged() {
+        if self.may_stay_halted() {
             self.start_observation();
             return Ok(());
         }
@@ -61,7 +62,7 @@ impl World {
             self.after(half, Event::CheckProgress { half: true });
             self.after(2 * half, Event::CheckProgress { half: false });
         }
-        if self.plan.faulty_minority {
+        if self.plan.faulty_minority && self.minority.is_empty() {
             self.start_minority_faults()?;
         }
         self.restart_all();

@@ -18,7 +18,8 @@ impl World {
         let at_start =
             self.random.percent(50) && self.checkers.others_form_quorum(victim, &disk, &mut self.counters)?;
         if at_start {
-            if !self.crash_at_rest(victim)? {
+            let power = self.random.percent(50);
+            if !self.stop_at_rest(victim, power)? {
                 return Ok(());
             }
             // The replica may truncate the part of its log that appears to be corrupt.

@@ -14,7 +14,7 @@
 //! | `faults` | fault scheduling, partitions and pauses |
 //! | `rollback` | volumes that are moved, or restored from an old copy |
 //! | `corruption` | corrupted logs and snapshot chunks |
-//! | `quorum_damage` | corruption that leaves no intact quorum |
+//! | `quorum_damage` | damage to the disks of all replicas at once |
 //! | `disk_errors` | I/O errors and full disks |
 //! | `misreads` | misdirected reads |
 //! | `divergence` | bit flips in a replica's state |
@@ -91,6 +91,7 @@ use machine::{Runtime, Workload, WorkloadEvent};
 use membership::{CommittedConfig, MembershipOperation, Stage};
 use minority::MinorityFault;
 pub(crate) use network::travel;
+use quorum_damage::QuorumDamage;
 use replicas::{DISK_REPAIR_PERCENT, refusal};
 
 /// The number of events at one instant after which the run counts as livelocked.
@@ -162,8 +163,7 @@ pub(crate) struct World {
     operation: Option<MembershipOperation>,
     /// The retired replicas that are waiting to be replaced.
     retired: VecDeque<usize>,
-    /// Whether a disk that the quorum depended on has been damaged.
-    quorum_damaged: bool,
+    quorum_damage: QuorumDamage,
     /// The time until which clients keep sending load after the fault phase.
     load_until: Micros,
     /// The applied height at the end of the fault phase, or at the last progress check.
@@ -249,7 +249,7 @@ impl World {
             settled: Epoch::FIRST,
             operation: None,
             retired: VecDeque::new(),
-            quorum_damaged: false,
+            quorum_damage: QuorumDamage::NotYet,
             load_until: 0,
             checkpoint_height: Height::ZERO,
             minority: BTreeMap::new(),
@@ -299,6 +299,11 @@ impl World {
         self.after(1, Event::Monitor);
         self.start_workload();
         self.start_watchers();
+        if self.plan.quorum_damage && self.random.percent(50) {
+            // Other faults then interrupt the repair. Otherwise the damage comes when the faults end.
+            let delay = self.random.between(self.plan.chaos / 3, self.plan.chaos - 1);
+            self.after(delay, Event::DamageQuorum);
+        }
         self.after(self.plan.chaos, Event::Heal);
         let (mut moment, mut at_once) = (0, 0);
         while self.phase != Phase::Done {
@@ -465,6 +470,7 @@ impl World {
                 Ok(())
             }
             Event::Operate => self.operate(),
+            Event::DamageQuorum => self.damage_quorum(false),
             Event::Heal => self.heal(),
             Event::CheckProgress { half } => self.check_progress(half),
             Event::EndObservation => self.end_observation(),

@@ -275,10 +275,6 @@ impl World {
                 self.start_failed(replica, &error);
                 return Ok(());
             }
-            Err(error) if self.may_refuse_to_start(replica, &error) => {
-                self.abort_start(replica, &error);
-                return Ok(());
-            }
             started => started.map_err(|error| refusal(replica, &error))?,
         };
         // Check that the start itself has not removed anything.
