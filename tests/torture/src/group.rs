@@ -12,7 +12,6 @@ use lockstep_bench::{BenchError, bootstrap};
 use lockstep_client::proof::{AdminPin, SecretKey, Signer as _};
 use lockstep_client::{AdminClient, Credentials, ReplicaStatus, Role, Routes};
 use lockstep_types::{Genesis, ReplicaId, ServiceId};
-use lockstep_wal::is_segment_in_use;
 use lockstep_wire::limits;
 use rustix::process::Signal;
 use tokio::net::TcpStream;
@@ -20,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::admin::Admin;
 use crate::api::guest::REQUESTED_FAILURE;
+use crate::corruption::Corruption;
 use crate::disk::Disk;
 use crate::network::Network;
 use crate::service::{Endpoints, Service};
@@ -274,33 +274,16 @@ impl Group {
         self.restart(replica).await
     }
 
-    /// Waits for a killed replica to exit, then flips one bit of a nonzero byte in one of its files.
-    ///
-    /// The last log segment is excluded. Damage to its last batch looks like a torn write, which is outside the fault
-    /// model (see `lockstep_wal`).
-    pub(crate) async fn corrupt_a_file(&mut self, replica: usize) -> Result<(), BenchError> {
-        let replica = &mut self.replicas[replica];
-        replica.wait_for_exit().await?;
-        let failed = |error: io::Error| BenchError::Failed(format!("failed to damage a file: {error}"));
-        let mut written = Vec::new();
-        for file in fs::read_dir(&replica.data).map_err(failed)? {
-            let file = file.map_err(failed)?.path();
-            let bytes = fs::read(&file).map_err(failed)?;
-            // Skip the lock file, unused segments and native code, which hold no data.
-            let is_code = file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("compiled-"));
-            if !is_code && bytes.iter().any(|byte| *byte != 0) {
-                written.push((file, bytes));
-            }
+    /// Waits for killed replicas to exit, then flips one bit in the files of each.
+    pub(crate) async fn corrupt_files(&mut self, replicas: impl IntoIterator<Item = usize>) -> Result<(), BenchError> {
+        let mut corruption = Corruption::default();
+        for replica in replicas {
+            let replica = &mut self.replicas[replica];
+            replica.wait_for_exit().await?;
+            let flipped = corruption.flip_bit(&replica.data);
+            flipped.map_err(|error| BenchError::Failed(format!("failed to damage a file: {error}")))?;
         }
-        let is_in_use = |file: &Path, bytes: &[u8]| {
-            file.file_name().and_then(|name| name.to_str()).is_some_and(|name| is_segment_in_use(name, bytes))
-        };
-        let last = written.iter().filter(|(file, bytes)| is_in_use(file, bytes)).map(|(file, _)| file).max().cloned();
-        written.retain(|(file, _)| Some(file) != last.as_ref());
-        let (file, mut bytes) = written.swap_remove(rand::random_range(0..written.len()));
-        let offsets: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
-        bytes[offsets[rand::random_range(0..offsets.len())]] ^= 1 << rand::random_range(0..8);
-        fs::write(file, bytes).map_err(failed)
+        Ok(())
     }
 
     /// Pulls a replica's cable until `meanwhile` completes, and verifies that the replica is unreachable in that time.

@@ -107,8 +107,15 @@ pub(crate) async fn inject(
         Fault::Unplug(target, lasts) => group.unplug(number(target), outage(lasts, target == Target::Leader)).await?,
         Fault::CorruptFile(target) => {
             group.signal(number(target), Signal::KILL)?;
-            group.corrupt_a_file(number(target)).await?;
+            group.corrupt_files([number(target)]).await?;
             group.restart(number(target)).await?;
+        }
+        Fault::CorruptAll(target) => {
+            (0..replicas).try_for_each(|replica| group.signal(replica, Signal::KILL))?;
+            group.corrupt_files(starting_with(target)).await?;
+            for replica in 0..replicas {
+                group.restart(replica).await?;
+            }
         }
         Fault::StaggeredStart(target, apart) => {
             (0..replicas).try_for_each(|replica| group.signal(replica, Signal::KILL))?;

@@ -36,6 +36,7 @@ mod campaign;
 mod changes;
 mod clients;
 mod command;
+mod corruption;
 mod count;
 mod disk;
 mod group;

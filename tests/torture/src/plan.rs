@@ -54,6 +54,8 @@ pub(crate) enum Fault {
     Unplug(Target, Duration),
     /// SIGKILL, and one bit of the replica's files is flipped before the restart.
     CorruptFile(Target),
+    /// The same for all replicas at once. Only the target's bit may be near the end of its log.
+    CorruptAll(Target),
     /// SIGKILL to all replicas, which then start this far apart, beginning with the target. The first has no quorum.
     StaggeredStart(Target, Duration),
     /// SIGTERM and a restart for each replica in turn, this far apart, whether or not the previous one is ready.
@@ -93,6 +95,7 @@ impl Fault {
             Fault::CutAllPower => "power cut of all replicas",
             Fault::Unplug(..) => "cable pulled",
             Fault::CorruptFile(_) => "killed and a file corrupted",
+            Fault::CorruptAll(_) => "all killed and a file of each corrupted",
             Fault::StaggeredStart(..) => "all killed and started one by one",
             Fault::RollingRestart(..) => "rolling restart",
             Fault::Replace(..) => "lost member replaced",
@@ -111,6 +114,7 @@ impl Fault {
             | Fault::CutPower(_)
             | Fault::CutAllPower
             | Fault::CorruptFile(_)
+            | Fault::CorruptAll(_)
             | Fault::StaggeredStart(..)
             | Fault::Replace(..)
             | Fault::Upgrade { .. } => true,
@@ -186,7 +190,8 @@ impl Iterator for Plan {
                 Fault::Upgrade { guest: usize::from(kind == 27), target, after: long }
             }
             32..35 if self.service == Service::Byzantine => Fault::KillGateway,
-            0..40 => Fault::Kill(Target::Leader),
+            35..40 => Fault::CorruptAll(target),
+            0..35 => Fault::Kill(Target::Leader),
             40..50 => Fault::Kill(Target::Follower(kind % 2)),
             50..60 => Fault::KillTwice(target, short),
             60..64 if self.own_namespaces => Fault::CutAllPower,
@@ -229,6 +234,6 @@ mod tests {
     #[test]
     fn all_kinds_of_faults_are_drawn() {
         let kinds: BTreeSet<&str> = drawn(1, 1).into_iter().map(Fault::kind).collect();
-        assert_eq!(kinds.len(), 26, "{kinds:?}");
+        assert_eq!(kinds.len(), 27, "{kinds:?}");
     }
 }
