@@ -247,7 +247,17 @@ impl<D: Disk> DamagedLog<D> {
         };
         // What follows a gap may be users' data, so only blocks with a known hash are used, or those before any gap.
         let before_first_loss = self.found.before_losses.first().copied().flatten();
-        self.longest_chain(bases, goal, before_first_loss, &mut may_be_base)
+        let recorded_head = self.wal.metadata.head.unwrap_or(BlockRef::GENESIS);
+        if goal <= recorded_head {
+            return self.longest_chain(bases, goal, before_first_loss, &mut may_be_base);
+        }
+
+        // Only the recovery target knows the goal, and the end of the recovery removes it. The blocks above the recorded
+        // head therefore stay detached, so that their repair records the goal in the log first.
+        let fallback = before_first_loss.filter(|block| *block <= recorded_head);
+        let mut may_be_lower_base = |index: usize| base_blocks[index] <= recorded_head && may_be_base(index);
+        let linked = self.longest_chain(bases, recorded_head, fallback, &mut may_be_lower_base);
+        Linked { goal, ..linked }
     }
 
     /// Like [`Self::link`], for a log that no replica will run on. Any base will do, and `lend` supplies other logs'

@@ -190,8 +190,8 @@ impl<D: Disk> GapScan<'_, D> {
                 break;
             }
             if let Some(resumed) = self.search(segment, last_synced)? {
-                let is_proven =
-                    self.follows_damaged_batch(segment, &resumed)? || self.is_anchored(segment, following, &resumed)?;
+                let is_proven = self.follows_damaged_batches(segment, &resumed)?
+                    || self.is_anchored(segment, following, &resumed)?;
                 let last_digest = is_proven.then_some(resumed.header.previous);
                 self.salvage(segment, resumed.header.offset, resumed.header.seq, last_digest)?;
                 self.is_proven = is_proven;
@@ -280,16 +280,27 @@ impl<D: Disk> GapScan<'_, D> {
         self.link.is_none_or(|(damaged, _)| batch.header.seq > damaged)
     }
 
-    /// Returns whether a batch names the digest in the header at the current position. No data inside that damaged
-    /// batch can name it.
-    fn follows_damaged_batch(&self, segment: &Segment, batch: &VerifiedBatch) -> Result<bool, IoFailure> {
+    /// Returns whether the headers of the damaged batches lead from the current position to `batch`. Each must name
+    /// the digest in the header before it, which no data inside that earlier batch can do.
+    fn follows_damaged_batches(&self, segment: &Segment, batch: &VerifiedBatch) -> Result<bool, IoFailure> {
         let name = segment_name(segment.number);
-        let mut head = [0; format::BATCH];
-        let is_unreadable =
-            self.disk.read_lossy(&name, self.offset, &mut head).map_err(IoFailure::of("read", &name))?;
-        // A lost sector holds a digest that anybody could name.
-        let is_header = !is_unreadable && BatchHeader::decode(&head, self.id, segment.number, self.offset).is_some();
-        Ok(self.is_proven && is_header && format::claimed_digest(&head) == batch.header.previous)
+        let mut offset = self.offset;
+        let mut previous = None;
+        while self.is_proven && offset < batch.header.offset {
+            let mut head = [0; format::BATCH];
+            self.disk.read_lossy(&name, offset, &mut head).map_err(IoFailure::of("read", &name))?;
+            let header = BatchHeader::decode(&head, self.id, segment.number, offset);
+            let Some(header) = header.filter(|header| previous.is_none_or(|digest| digest == header.previous)) else {
+                break;
+            };
+            let digest = format::claimed_digest(&head);
+            if digest == batch.header.previous {
+                return Ok(true);
+            }
+            previous = Some(digest);
+            offset += format::padded(u64::from(header.len));
+        }
+        Ok(false)
     }
 
     /// Returns whether an unbroken chain leads from a batch to a digest that lies outside of the segment's batches.
