@@ -14,6 +14,8 @@ use crate::disk::SimDisk;
 /// The unit of alignment in a segment, and the size of its trailer.
 const BLOCK: u64 = 4096;
 pub(super) const TRAILER: u64 = 5 * BLOCK;
+/// The size of a sync marker without its metadata.
+const MARKER: usize = 136;
 
 // The kinds of log records that hold a block, or decide one.
 const CRASH_BLOCK: u8 = 1;
@@ -92,7 +94,7 @@ impl Holdings {
             return None;
         }
         let mut records = Vec::new();
-        lockstep_wal::read(&disk, id, &mut |record| records.push(record)).ok()?;
+        let last_metadata = lockstep_wal::read(&disk, id, &mut |record| records.push(record)).ok()??;
 
         let mut manifests = Vec::new();
         let mut copies = Vec::new();
@@ -132,8 +134,11 @@ impl Holdings {
         let last_segments = segments_from(&disk, &files, &last_batch.file);
         let last_seq = records.last()?.seq.get();
         let slot_at = last_segments[&last_batch.file] - TRAILER + BLOCK * (1 + last_seq % 4);
-        let mut slot = [0; 16];
+        let mut slot = [0; BLOCK as usize];
         disk.read_at(&last_batch.file, slot_at, &mut slot).ok()?;
+
+        // A power cut can also tear the marker, whose metadata reaches into a second sector.
+        let has_last_marker = slot[8..16] == last_seq.to_le_bytes() && slot[MARKER..].starts_with(&last_metadata);
 
         let originals = files.iter().filter_map(|file| file.strip_suffix(".copy"));
         let pairs = originals.map(|file| [file.to_owned(), format!("{file}.copy")]).collect();
@@ -143,7 +148,7 @@ impl Holdings {
             agreed,
             base,
             head,
-            has_last_marker: slot[8..] == last_seq.to_le_bytes(),
+            has_last_marker,
             ballots: find_ballots(&records),
             first_segment: Place::of_record(&records[0]).file,
             last_batch,

@@ -28,6 +28,9 @@ const HARMS_PER_REPLICA: [u64; 4] = [1, 3, 10, 30];
 /// The percentage of harms that aim at a needed piece. The others hit any written byte of any file.
 const AIMED_PERCENT: u64 = 50;
 
+/// The percentage of runs that also try to damage every copy of every piece, or of every chunk.
+const THOROUGH_PERCENT: u64 = 50;
+
 /// A replica whose disk is at rest and may be damaged.
 pub(crate) struct Victim<'a> {
     /// The index of its host.
@@ -82,8 +85,8 @@ struct WayBack {
 /// Damages the victims' disks. With `may_exceed`, the damage may leave a needed piece without a copy.
 ///
 /// Returns `None` if too few voters will run, or if they have no snapshot in common to continue from.
-pub(crate) fn damage_all(
-    victims: &[Victim<'_>],
+pub(crate) fn damage_all<'a>(
+    victims: &'a [Victim<'a>],
     model: FaultModel,
     quorum_size: usize,
     may_exceed: bool,
@@ -91,16 +94,13 @@ pub(crate) fn damage_all(
 ) -> Option<Outcome> {
     let way_back = WayBack::choose(victims, quorum_size, random)?;
     let mut injuries: Vec<Injury> = Vec::new();
-    for _ in 0..random.pick(&HARMS_PER_REPLICA) {
-        for victim in victims {
-            let Some(injury) = draw_injury(victim, &way_back, random) else { continue };
-            injuries.push(injury);
-            let is_allowed = is_detectable(victim, &injuries)
-                && (may_exceed || way_back.is_open(victims, model, &injuries))
-                && way_back.keeps_local_files(victim, &injuries);
-            if !is_allowed {
-                injuries.pop();
-            }
+    for (victim, injury) in draw_injuries(victims, &way_back, random) {
+        injuries.push(injury);
+        let is_allowed = is_detectable(victim, &injuries)
+            && (may_exceed || way_back.is_open(victims, model, &injuries))
+            && way_back.keeps_local_files(victim, &injuries);
+        if !is_allowed {
+            injuries.pop();
         }
     }
 
@@ -164,7 +164,7 @@ impl WayBack {
 
     /// Returns whether the quorum can vote again, and each needed piece has an intact copy on a running replica.
     fn is_open(&self, victims: &[Victim<'_>], model: FaultModel, injuries: &[Injury]) -> bool {
-        let mut intact = BTreeSet::new();
+        let mut intact: BTreeMap<Piece, usize> = BTreeMap::new();
         for victim in victims.iter().filter(|victim| victim.will_run) {
             let has_lost_end = may_have_lost_end(victim, injuries);
             let has_lost_ballots = model == FaultModel::Byzantine
@@ -176,11 +176,16 @@ impl WayBack {
                 // A replica truncates a log without an end, which can take intact blocks with it.
                 let may_be_truncated = has_lost_end && matches!(copy.piece, Piece::Block(..));
                 if !may_be_truncated && !copy.places.iter().any(|place| is_hit(victim, place, injuries)) {
-                    intact.insert(copy.piece);
+                    *intact.entry(copy.piece).or_default() += 1;
                 }
             }
         }
-        self.needed.is_subset(&intact)
+        let copies_needed = |piece: &Piece| match piece {
+            // No digest proves an agreement, so a Byzantine replica believes only f+1 peers.
+            Piece::Agreement(_) if model == FaultModel::Byzantine => self.quorum.len() / 2 + 1,
+            _ => 1,
+        };
+        self.needed.iter().all(|piece| intact.get(piece).is_some_and(|copies| *copies >= copies_needed(piece)))
     }
 
     /// Returns whether one copy is left of each file that a replica stores twice, because no peer has it.
@@ -231,6 +236,46 @@ fn is_detectable(victim: &Victim<'_>, injuries: &[Injury]) -> bool {
     let is_emptied = |injury: &Injury| matches!(injury.harm, Harm::Truncate { len: 0 });
     let looks_compacted = own().any(|injury| injury.file == *first_segment && is_emptied(injury));
     !looks_torn && !hides_segment && !looks_compacted
+}
+
+/// Draws the harms of a run, in the order in which they are tried.
+fn draw_injuries<'a>(
+    victims: &'a [Victim<'a>],
+    way_back: &WayBack,
+    random: &mut Random,
+) -> Vec<(&'a Victim<'a>, Injury)> {
+    let mut drawn = Vec::new();
+    for _ in 0..random.pick(&HARMS_PER_REPLICA) {
+        for victim in victims {
+            drawn.extend(draw_injury(victim, way_back, random).map(|injury| (victim, injury)));
+        }
+    }
+    if !random.percent(THOROUGH_PERCENT) {
+        return drawn;
+    }
+
+    // A replica with an intact log and intact manifests repairs its chunks in another way than one without them.
+    let only_chunks = random.percent(50);
+    if only_chunks {
+        drawn.clear();
+    }
+    let mut places: Vec<(&Victim<'_>, &Place)> = Vec::new();
+    for victim in victims {
+        let hit = victim.holdings.copies.iter().filter(|copy| !only_chunks || matches!(copy.piece, Piece::Chunk(_)));
+        places.extend(hit.map(|copy| (victim, &copy.places[0])));
+    }
+    while !places.is_empty() {
+        let (victim, place) = places.swap_remove(random.below(places.len() as u64) as usize);
+        let harm = Harm::FlipBit { at: place.bytes.end - 1, bit: random.below(8) as u8 };
+        // A second flip of the same bit would undo the first.
+        let is_hit = |(other, injury): &(&Victim<'_>, Injury)| {
+            other.host == victim.host && injury.harm.range() == harm.range() && injury.file == place.file
+        };
+        if !drawn.iter().any(is_hit) {
+            drawn.push((victim, Injury { host: victim.host, file: place.file.clone(), harm }));
+        }
+    }
+    drawn
 }
 
 /// Draws a harm for some file of the victim.
