@@ -144,6 +144,11 @@ pub(crate) struct SyncMarker {
 }
 
 impl SyncMarker {
+    /// Returns the offset at which the batch and its padding end.
+    pub fn end_of_batch(&self) -> u64 {
+        self.offset.saturating_add(padded(u64::from(self.len)))
+    }
+
     /// Encodes the fixed-size part, which precedes the metadata.
     pub fn encode(&self, id: &WalId) -> [u8; MARKER] {
         let mut out = [0; MARKER];

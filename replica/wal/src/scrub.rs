@@ -73,7 +73,9 @@ impl SegmentCheck {
             if !scan.advance(&self.header, &mut self.position, visit)? {
                 let ScanPosition { next, previous, offset } = &self.position;
                 if self.durable_end.is_some() {
-                    let (segment, offset, sequence) = (self.header.segment, *offset, *next);
+                    let segment = self.header.segment;
+                    let offset = *offset;
+                    let sequence = *next;
                     let fault = Fault::Contradiction("a batch that was synced is no longer valid");
                     return Err(OpenError::Corrupt { segment, offset, sequence, fault });
                 }

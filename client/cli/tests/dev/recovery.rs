@@ -233,7 +233,8 @@ fn damaged_directories_are_used_as_far_as_they_are_intact() {
     assert!(height >= 71 && warning.is_empty(), "{height}: {warning}");
     assert_eq!(damaged("old-segment", &|it| overwrite(&files(it, "wal-")[0], 4200, b"rot")), (72, String::new()));
     assert_eq!(damaged("header", &|copy| overwrite(&segment(copy, 0), 4200, b"rot")), (72, String::new()));
-    let (height, warning) = damaged("tail", &|it| overwrite(&segment(it, 0), 4200, &[0xaa; 2048]));
+    let destroy_first_batch = |copy: &Path| overwrite(&segment(copy, 0), 4200, &[0xaa; 2048]);
+    let (height, warning) = damaged("tail", &destroy_first_batch);
     assert!((63..72).contains(&height) && warning.contains("used only up to a damage"), "{height}: {warning}");
     let (height, warning) = damaged("no-log", &|it| remove(it, "wal-"));
     assert!(height == 63 && warning.starts_with("only its snapshot is usable"), "{height}: {warning}");

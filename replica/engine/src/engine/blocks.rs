@@ -70,7 +70,7 @@ impl<D: Disk> Engine<D> {
     ///
     /// An unreadable committed block only ends the reply early, because other replicas have it too. An unreadable
     /// uncommitted block is an error. This replica may hold the only copy, so no replica can build on it until a
-    /// restart truncates it.
+    /// restart detaches it.
     pub(super) fn read_blocks(&mut self, now: Moment, after: Height, upto: Height) -> Result<Vec<Block>, ReadError> {
         let last = upto.min(self.model.chain().head().height);
         let (mut blocks, mut bytes, mut height) = (Vec::new(), 0, after.next());

@@ -169,7 +169,8 @@ impl Requests {
     #[must_use]
     pub fn poll(&mut self, now: Moment, consensus: &CrashConsensus, out: &mut Outbox) -> Option<ReadId> {
         self.commands.retry_superseded(consensus.committed(), &mut self.pending, out);
-        let (leader, is_leader) = (self.reachable_leader(now, consensus), consensus.is_leader());
+        let leader = self.reachable_leader(now, consensus);
+        let is_leader = consensus.is_leader();
         if leader != self.leader {
             (self.leader, self.leader_since, self.election_since, self.scan_at) = (leader, now, None, now);
             self.on_leader_changed(is_leader, out);

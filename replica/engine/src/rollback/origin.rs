@@ -83,7 +83,8 @@ mod tests {
     #[test]
     fn directory_that_is_renamed_or_changes_its_permissions_is_no_copy() {
         let root = tempfile::tempdir().unwrap();
-        let (before, after) = (root.path().join("before"), root.path().join("after"));
+        let before = root.path().join("before");
+        let after = root.path().join("after");
         assert_eq!(is_copy_at(&before), Ok(false));
         record(&FileDisk::open(&before).unwrap()).unwrap();
         fs::rename(&before, &after).unwrap();
@@ -93,7 +94,8 @@ mod tests {
 
     #[test]
     fn copy_is_noticed_in_another_directory_and_over_a_later_file() {
-        let (original, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let original = tempfile::tempdir().unwrap();
+        let copy = tempfile::tempdir().unwrap();
         record(&FileDisk::open(original.path()).unwrap()).unwrap();
         fs::copy(original.path().join(FILE), copy.path().join(FILE)).unwrap();
         assert_eq!(is_copy_at(copy.path()), Ok(true));

@@ -378,8 +378,7 @@ impl<D: Disk> GapScan<'_, D> {
         };
         // The marker has all that the log needs in order to continue: the batch's end, its digest and its metadata.
         let following = BatchSeq(marker.seq.0.saturating_add(1));
-        let batch_end = marker.offset.saturating_add(format::padded(u64::from(marker.len)));
-        self.salvage(segment, batch_end.min(end), following, None)?;
+        self.salvage(segment, marker.end_of_batch().min(end), following, None)?;
         self.link = Some((following, marker.digest));
         self.is_proven = true;
         Ok(())
@@ -417,10 +416,9 @@ impl<D: Disk> GapScan<'_, D> {
 
 /// Returns whether a batch continues one that a sync marker describes.
 fn follows_marker(segment: &Segment, batch: &VerifiedBatch) -> bool {
-    segment.trailer.markers.iter().any(|marker| {
-        let end = marker.offset.saturating_add(format::padded(u64::from(marker.len)));
-        end == batch.header.offset && marker.digest == batch.header.previous
-    })
+    let precedes =
+        |marker: &SyncMarker| marker.end_of_batch() == batch.header.offset && marker.digest == batch.header.previous;
+    segment.trailer.markers.iter().any(precedes)
 }
 
 /// Returns whether a sync marker shows that another batch was written with this batch's number.

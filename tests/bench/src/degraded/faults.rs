@@ -21,6 +21,7 @@ const NICE_MAX: u8 = 19;
 pub(super) fn with_short_freezes<T>(process: &Process, work: impl FnOnce() -> T) -> Result<T, BenchError> {
     let is_done = AtomicBool::new(false);
     let freeze = || -> Result<(), BenchError> {
+        // The two pauses are the fault itself, and wait for no condition.
         while !is_done.load(Ordering::Relaxed) {
             process.signal(Signal::STOP)?;
             thread::sleep(STOPPED);

@@ -79,6 +79,7 @@ impl Writer {
         if self.client.txn(self.request.clone()).await.is_ok() {
             return Some(sent.elapsed());
         }
+        // A replica may refuse at once, and retries without a pause would then take the processor from it.
         tokio::time::sleep(RETRY_PAUSE).await;
         None
     }
