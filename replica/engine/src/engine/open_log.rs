@@ -84,7 +84,7 @@ impl<D: Disk> LogOpener<'_, D> {
         loop {
             let bases = snapshots.log_bases(checkpoint.map(|block| block.height));
             let disk = Arc::clone(self.disk);
-            match Log::open(disk, self.genesis, self.identity.replica, self.options, bases, None) {
+            match Log::open(disk, self.genesis, self.identity.replica, self.options, bases) {
                 Ok((log, recovered, peer_records)) => {
                     let holds_checkpoint = checkpoint.is_some_and(|block| recovered.chain().holds(block));
                     if holds_checkpoint || log.unread_segments().is_empty() {

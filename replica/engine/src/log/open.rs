@@ -24,8 +24,7 @@ impl<D: Disk> Log<D> {
     /// state.
     ///
     /// The lowest base from which the log has no gap is chosen, so that the replica can serve as many blocks as
-    /// possible. The resulting chain must contain the block of the newest snapshot. `target` is the recovery target, if
-    /// the replica is recovering from a corrupt log.
+    /// possible. The resulting chain must contain the block of the newest snapshot.
     ///
     /// If the chain is complete but does not contain the newest snapshot, the replica stopped while installing that
     /// snapshot. It has not reported the snapshot to anyone, because such messages wait for the [`Record::Base`], and
@@ -43,7 +42,6 @@ impl<D: Disk> Log<D> {
         replica: ReplicaId,
         options: Options,
         Bases { chains, newest, executed }: Bases,
-        target: Option<&RecoveryTarget>,
     ) -> Result<(Self, Recovered, PeerRecords), LogError> {
         let id = wal_id(genesis, replica);
         let found = Found { candidates: chains.into_iter().map(Candidate::new).collect(), ..Found::default() };
@@ -55,7 +53,7 @@ impl<D: Disk> Log<D> {
         }
         let wal = OpenWal::new(disk, id, options, opened, certified, records)?;
         let chosen = wal.lowest_without_gap(candidates)?;
-        let (mut log, recovered, peer_records) = wal.into_log(chosen, newest, target)?;
+        let (mut log, recovered, peer_records) = wal.into_log(chosen, newest, None)?;
         log.unread = unread;
         log.damaged_indexes = damaged_indexes;
         Ok((log, recovered, peer_records))

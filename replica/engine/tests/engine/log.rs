@@ -67,7 +67,7 @@ impl Disk {
         let options = Options { segment_bytes: 64 << 10 };
         let newest = newest.unwrap_or(BlockRef::GENESIS);
         let bases = Bases { chains: bases.into_iter().collect(), newest, executed: None };
-        let (mut log, recovered, _) = Log::open(disk, &genesis(), REPLICA, options, bases, None)?;
+        let (mut log, recovered, _) = Log::open(disk, &genesis(), REPLICA, options, bases)?;
         log.initial_reservation(true);
         Ok((log, recovered))
     }
