@@ -60,7 +60,7 @@ fn describe(code: NotReadyCode) -> &'static str {
         NotReadyCode::ViewStarting => "is the leader but has not committed a block in its view yet",
         NotReadyCode::NoLeader => "has no leader",
         NotReadyCode::Lagging => "lags behind the leader",
-        NotReadyCode::ExecutionStalled => "is compiling the state machine's code, or cannot run it",
+        NotReadyCode::ExecutionStalled => "is compiling the state machine's code, or cannot execute its log",
         // A replica of another release sent no code, or one that this operator does not know.
         _ => "is not ready, see `kubectl lockstep status`",
     }

@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use lockstep_consensus::Moment;
+use lockstep_consensus::{Chain, Moment};
 use lockstep_types::{Digest, Height, Slot};
 
 use crate::jobs::Job;
@@ -48,12 +48,10 @@ pub(crate) struct BlockRepair {
     pub is_examining: bool,
     /// The block that separates the detached blocks from the chain.
     missing: Option<BlockId>,
-    /// When to try a snapshot that covers that block, once all peers have been asked for it.
-    snapshot_due: Option<Moment>,
+    /// The block that the replica cannot go on without and no peer has supplied, and when to try a snapshot instead.
+    snapshot_due: Option<(BlockId, Moment)>,
     /// The blocks of the chain that cannot be read.
     unreadable: BTreeSet<BlockId>,
-    /// The blocks that have arrived and are being written.
-    storing: BTreeSet<Digest>,
     requests: BTreeMap<Slot, Requests>,
 }
 
@@ -63,7 +61,6 @@ impl BlockRepair {
     #[inline]
     pub fn set_missing(&mut self, missing: Option<BlockId>) {
         if std::mem::replace(&mut self.missing, missing) != missing {
-            self.snapshot_due = None;
             self.search.wake();
         }
     }
@@ -82,49 +79,55 @@ impl BlockRepair {
         self.missing.iter().chain(&self.unreadable).find(|block| block.hash == hash).map(|block| block.height)
     }
 
-    /// Sends the requests that are due. `is_on_chain` tells which unreadable blocks are still needed.
-    pub fn fetch(
-        &mut self,
-        now: Moment,
-        is_on_chain: impl Fn(BlockId) -> bool,
-        members: BTreeSet<Slot>,
-        out: &mut Outbox,
-    ) {
-        self.unreadable.retain(|block| is_on_chain(*block));
-        let lost = self.missing.iter().chain(&self.unreadable).filter(|block| !self.storing.contains(&block.hash));
+    /// Sends the requests that are due.
+    pub fn fetch(&mut self, now: Moment, chain: &Chain, applied: Height, members: BTreeSet<Slot>, out: &mut Outbox) {
+        self.unreadable.retain(|block| block.is_stored_in(chain));
+        let lost = self.missing.iter().chain(&self.unreadable);
         let heights: BTreeMap<Digest, Height> = lost.map(|block| (block.hash, block.height)).collect();
         let steps = self.search.poll(now, &heights.keys().copied().collect(), members);
         for (peer, hash) in steps.requests {
             out.send(peer, PeerMessage::FetchBlock { height: heights[&hash], hash });
         }
-        if self.missing.is_some_and(|missing| steps.not_found.contains(&missing.hash)) {
-            self.snapshot_due.get_or_insert(now);
+
+        let not_found = self.awaited(applied).filter(|block| steps.not_found.contains(&block.hash));
+        if let Some(block) = not_found
+            && self.snapshot_due.is_none()
+        {
+            self.snapshot_due = Some((block, now));
         }
     }
 
-    /// Returns the height of the missing block, if no peer has supplied it and it is time to try a snapshot instead.
+    /// Returns the lost block that keeps the replica from voting, or else from executing.
+    fn awaited(&self, applied: Height) -> Option<BlockId> {
+        let next_to_execute = || self.unreadable.iter().copied().find(|block| block.height == applied.next());
+        self.missing.or_else(next_to_execute)
+    }
+
+    /// Returns the height of the awaited block, if no peer has supplied it and it is time to try a snapshot instead.
     #[inline]
-    pub fn take_snapshot_attempt(&mut self, now: Moment) -> Option<Height> {
-        self.snapshot_due.filter(|due| now >= *due)?;
-        self.snapshot_due = Some(now.plus(SNAPSHOT_INTERVAL));
-        self.missing.map(|block| block.height)
+    pub fn take_snapshot_attempt(&mut self, now: Moment, applied: Height) -> Option<Height> {
+        let (block, due) = self.snapshot_due?;
+        if self.awaited(applied) != Some(block) {
+            self.snapshot_due = None;
+            return None;
+        }
+        if now < due {
+            return None;
+        }
+        self.snapshot_due = Some((block, now.plus(SNAPSHOT_INTERVAL)));
+        Some(block.height)
     }
 
     /// Starts to store a wanted block, which the caller has verified.
     pub fn on_block(&mut self, from: Slot, copy: BlockCopy, out: &mut Outbox) {
-        let hash = copy.block.hash();
-        self.search.on_found(from, hash);
-        self.storing.insert(hash);
+        self.search.on_found(from, copy.block.hash());
         out.start_job(Job::StoreBlock(Box::new(copy)));
     }
 
     pub fn on_stored(&mut self, now: Moment, block: BlockId, is_durable: bool) {
-        self.storing.remove(&block.hash);
+        self.search.on_stored(now, block.hash, is_durable);
         if is_durable {
             self.unreadable.remove(&block);
-            self.search.wake();
-        } else {
-            self.search.postpone(now, block.hash);
         }
     }
 }
@@ -156,6 +159,7 @@ impl BlockRepair {
     pub fn deadline(&self) -> Moment {
         let waiting = self.requests.values().filter(|requests| !requests.queue.is_empty());
         let next_reply = waiting.map(|requests| requests.next_at).min().unwrap_or(NEVER);
-        next_reply.min(self.search.deadline()).min(self.snapshot_due.unwrap_or(NEVER))
+        let next_snapshot = self.snapshot_due.map_or(NEVER, |(_, due)| due);
+        next_reply.min(self.search.deadline()).min(next_snapshot)
     }
 }

@@ -56,7 +56,7 @@ pub(crate) struct Scrubber {
     progress: Option<Box<SegmentCheck>>,
     /// The file whose check has failed once.
     suspect: Option<CheckTarget>,
-    /// Blocks that could not be read for a peer, with the time of the first failure.
+    /// Blocks that could not be read, with the time of the first failure.
     unreadable_blocks: BTreeMap<Height, Moment>,
     /// Damaged segments, with a description of the damage.
     damaged_segments: BTreeMap<u64, String>,
@@ -203,8 +203,7 @@ impl Scrubber {
         }
     }
 
-    /// Records that a block could not be read for a peer. Returns true once the failure has lasted long enough to count
-    /// as damage.
+    /// Records that a block could not be read. Returns true once the failure has lasted long enough to count as damage.
     #[must_use]
     pub fn on_unreadable_block(
         &mut self,
@@ -214,16 +213,13 @@ impl Scrubber {
         log: &Log<impl Disk>,
         out: &mut Outbox,
     ) -> bool {
+        if !error.may_be_damage() {
+            return false;
+        }
         let since = *self.unreadable_blocks.entry(height).or_insert(now);
-        let timeout = match error {
-            // The whole device may be failing temporarily.
-            ReadError::Wal(lockstep_wal::ReadError::Io(failure)) if failure.is_unreadable() => OUTAGE_TIMEOUT,
-            // Other I/O errors say nothing about the stored data.
-            ReadError::Wal(lockstep_wal::ReadError::Io(_)) => return false,
-            ReadError::Wal(lockstep_wal::ReadError::Damaged { .. }) | ReadError::Block { .. } | ReadError::Copy(_) => {
-                RECHECK_DELAY
-            }
-        };
+        // The whole device may be failing temporarily.
+        let is_device_error = matches!(error, ReadError::Wal(lockstep_wal::ReadError::Io(_)));
+        let timeout = if is_device_error { OUTAGE_TIMEOUT } else { RECHECK_DELAY };
         if now.since(since) < timeout {
             return false;
         }

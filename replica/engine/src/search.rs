@@ -13,7 +13,7 @@ use lockstep_types::{Digest, Slot};
 
 use crate::output::NEVER;
 
-/// The most requests that are outstanding at a time.
+/// The most pieces that are requested or being written at a time. A slow disk therefore slows the search down.
 pub(crate) const IN_FLIGHT: usize = 4;
 /// The microseconds that a peer has for its reply, and the pause after a round. Both double with each failed round,
 /// because a reply on a slow link may always have been late.
@@ -27,6 +27,8 @@ pub(crate) struct Search {
     /// The peers in the order in which they are asked: the last source first, and silent ones last.
     peers: VecDeque<Slot>,
     pieces: BTreeMap<Digest, Attempt>,
+    /// The pieces that have arrived and are being written.
+    storing: BTreeSet<Digest>,
     due_at: Moment,
     /// The microseconds that the network currently adds to each timeout.
     pub network_delay: u64,
@@ -61,7 +63,13 @@ pub(crate) struct Steps {
 
 impl Default for Search {
     fn default() -> Self {
-        Search { peers: VecDeque::new(), pieces: BTreeMap::new(), due_at: NEVER, network_delay: 0 }
+        Search {
+            peers: VecDeque::new(),
+            pieces: BTreeMap::new(),
+            storing: BTreeSet::new(),
+            due_at: NEVER,
+            network_delay: 0,
+        }
     }
 }
 
@@ -75,9 +83,10 @@ impl Search {
         self.due_at = Moment::default();
     }
 
-    /// Returns whether the search wants this piece.
+    /// Returns whether the search wants this piece. It takes a late reply too, if the disk has a place for it.
     pub fn wants(&self, piece: Digest) -> bool {
-        self.pieces.contains_key(&piece)
+        let Some(attempt) = self.pieces.get(&piece) else { return false };
+        attempt.waits_for.is_some() || self.storing.len() < IN_FLIGHT
     }
 
     /// Returns the peers that are connected, and perhaps other members.
@@ -110,11 +119,11 @@ impl Search {
         self.peers.retain(|other| *other != peer);
     }
 
-    /// Ends the search for a piece that `from` has supplied.
+    /// Takes a piece that `from` has supplied. The owner must write it, and then call [`Self::on_stored`].
     pub fn on_found(&mut self, from: Slot, piece: Digest) {
         self.prefer(from);
         self.pieces.remove(&piece);
-        self.wake();
+        self.storing.insert(piece);
     }
 
     /// Moves on from a peer that has no intact copy of a piece.
@@ -126,11 +135,14 @@ impl Search {
         }
     }
 
-    /// Searches for a piece again after a long pause, because the disk has refused it.
-    pub fn postpone(&mut self, now: Moment, piece: Digest) {
-        let mut attempt = Attempt { failed_rounds: DOUBLINGS_MAX, ..Attempt::default() };
-        attempt.until = now.plus(attempt.timeout());
-        self.pieces.insert(piece, attempt);
+    /// Ends the search for a piece. If the disk has refused it, the search starts again after a long pause.
+    pub fn on_stored(&mut self, now: Moment, piece: Digest, is_durable: bool) {
+        self.storing.remove(&piece);
+        if !is_durable {
+            let mut attempt = Attempt { failed_rounds: DOUBLINGS_MAX, ..Attempt::default() };
+            attempt.until = now.plus(attempt.timeout());
+            self.pieces.insert(piece, attempt);
+        }
         self.wake();
     }
 
@@ -142,7 +154,7 @@ impl Search {
     /// Advances the search for the `wanted` pieces, and ends it for all others. `members` are the other members.
     pub fn poll(&mut self, now: Moment, wanted: &BTreeSet<Digest>, members: BTreeSet<Slot>) -> Steps {
         self.pieces.retain(|piece, _| wanted.contains(piece));
-        for piece in wanted {
+        for piece in wanted.difference(&self.storing) {
             self.pieces.entry(*piece).or_default();
         }
         for member in members {
@@ -153,11 +165,14 @@ impl Search {
         self.give_up_on_silent_peers(now);
 
         let mut steps = Steps::default();
-        let mut in_flight = self.pieces.values().filter(|attempt| attempt.waits_for.is_some()).count();
-        for (piece, attempt) in &mut self.pieces {
-            if attempt.waits_for.is_some() || now < attempt.until {
-                continue;
-            }
+        let requested = self.pieces.values().filter(|attempt| attempt.waits_for.is_some()).count();
+        let mut in_flight = requested + self.storing.len();
+        let is_due = |attempt: &Attempt| attempt.waits_for.is_none() && now >= attempt.until;
+        let mut due: Vec<(&Digest, &mut Attempt)> =
+            self.pieces.iter_mut().filter(|(_, attempt)| is_due(attempt)).collect();
+        // The piece that has waited longest goes first, so that those without any copy cannot take all the turns.
+        due.sort_by_key(|(_, attempt)| attempt.until);
+        for (piece, attempt) in due {
             match self.peers.iter().find(|peer| !attempt.asked.contains(peer)) {
                 Some(_) if in_flight >= IN_FLIGHT => {}
                 Some(peer) => {
@@ -235,10 +250,41 @@ mod tests {
     }
 
     #[test]
+    fn silent_peer_does_not_keep_any_piece_from_its_turn() {
+        let mut search = Search::default();
+        let pieces: BTreeSet<Digest> = (0..40_u8).map(|number| Digest::of(&[number])).collect();
+        let mut last_asked = BTreeMap::new();
+        let mut now = Moment::default();
+        let end = Moment::from_micros(400_000_000);
+        while now < end {
+            for (peer, piece) in search.poll(now, &pieces, [A, B].into()).requests {
+                if peer == B {
+                    last_asked.insert(piece, now);
+                    search.on_refusal(peer, piece);
+                }
+            }
+            now = now.max(search.deadline());
+        }
+        assert_eq!(last_asked.len(), pieces.len());
+        assert!(last_asked.values().all(|asked| end.since(*asked) < 100_000_000), "{last_asked:?}");
+    }
+
+    #[test]
+    fn pieces_that_wait_for_the_disk_hold_up_further_requests() {
+        let mut search = Search::default();
+        let pieces: Vec<Digest> = (0..20_u8).map(|number| Digest::of(&[number])).collect();
+        let requests = poll(&mut search, 0, &pieces).requests;
+        requests.iter().for_each(|(peer, piece)| search.on_found(*peer, *piece));
+        assert_eq!(poll(&mut search, 1, &pieces).requests, []);
+        search.on_stored(Moment::default(), requests[0].1, true);
+        assert_eq!(poll(&mut search, 2, &pieces).requests.len(), 1);
+    }
+
+    #[test]
     fn peer_that_connects_is_asked_without_a_pause() {
         let mut search = Search::default();
         let piece = Digest::of(b"piece");
-        search.postpone(Moment::default(), piece);
+        search.on_stored(Moment::default(), piece, false);
         assert_eq!(poll(&mut search, 1, &[piece]), Steps::default());
         let newer_member = Slot::new(9);
         search.on_connected(newer_member);

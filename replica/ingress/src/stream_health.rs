@@ -47,7 +47,7 @@ impl StreamHealth {
         let core_idle = ingress.replica.core_idle();
         let outages = [
             (status.leader.is_none() && !self.ignores_leader, "has no leader"),
-            (status.is_stalled, "cannot execute the state machine's code"),
+            (status.is_stalled, "cannot execute requests"),
             (status.refuses_reads && self.needs_reads, "is catching up"),
             (core_idle >= OUTAGE_MAX, "has an unresponsive core thread"),
         ];

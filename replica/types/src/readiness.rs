@@ -37,7 +37,7 @@ pub enum NotReadyCode {
     NoLeader,
     /// The replica is too far behind the leader.
     Lagging,
-    /// The replica cannot execute blocks, because it has not compiled the state machine's code or needs a newer
-    /// release.
+    /// The replica cannot execute blocks, because it has not compiled the state machine's code, needs a newer release,
+    /// or waits for a copy of a damaged block.
     ExecutionStalled,
 }

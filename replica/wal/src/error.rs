@@ -229,11 +229,7 @@ pub enum ReadError {
     #[error(transparent)]
     Io(#[from] IoFailure),
     /// The stored record does not match its digest.
-    #[error(
-        "log record at byte {offset} of {} is damaged; the replica stops; \
-         restart it so that it fetches the missing data from the other replicas",
-        segment_name(*.segment)
-    )]
+    #[error("log record at byte {offset} of {} is damaged", segment_name(*.segment))]
     Damaged {
         /// The number of the segment.
         segment: u64,

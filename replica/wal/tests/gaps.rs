@@ -151,6 +151,23 @@ fn batch_that_a_value_imitates_is_never_proven_and_never_ends_the_log() {
 }
 
 #[test]
+fn batch_after_several_damaged_ones_is_proven_without_a_sync_marker() {
+    let batches: Vec<Batch> =
+        (1..=4).map(|number| Batch { records: vec![(1, vec![number; 64])], ..batch(1) }).collect();
+    let image = log_of(&batches).killed();
+    let disk = changed(&image, FIRST, |file| {
+        for damaged in [2, 3] {
+            let value_at = file.windows(64).position(|window| window == [damaged; 64]).unwrap();
+            file[value_at] ^= 1;
+        }
+        file[SEAL_AT + BLOCK..].fill(0);
+    });
+    let mut proven = Proven(Vec::new());
+    Wal::open_damaged(disk, ID, SMALL, &mut proven).unwrap();
+    assert_eq!(proven.0, [[1; 64], [4; 64]]);
+}
+
+#[test]
 fn flipped_bit_in_a_batch_header_costs_nothing() {
     let (batches, image) = small_log();
     let last_batch = DATA_AT + BLOCK;

@@ -129,12 +129,21 @@ impl<D: Disk> Engine<D> {
         self.execution.runs_inline() && has_output && !self.apply_deferred && self.has_blocks_to_apply()
     }
 
-    /// Reads a bounded number of the blocks that may be applied.
-    fn next_blocks(&mut self) -> Result<Vec<Block>, ReadError> {
+    /// Reads a bounded number of the blocks that may be applied. They end before a damaged one, which is then fetched.
+    fn next_blocks(&mut self, now: Moment) -> Result<Vec<Block>, ReadError> {
         let count = if self.execution.runs_inline() { usize::MAX } else { BACKGROUND_BLOCKS }.min(self.limits.apply);
         let (mut blocks, mut bytes, mut height) = (Vec::new(), 0, self.execution.applied().next());
         while height <= self.apply_limit() && bytes < APPLY_BYTES && blocks.len() < count {
-            let block = self.log.block(height)?;
+            let block = match self.log.block(height) {
+                Ok(block) => block,
+                Err(error) if error.may_be_damage() => {
+                    self.on_unreadable_block(now, height, &error);
+                    // Clients are waiting, so the fetch does not wait until the damage is confirmed.
+                    self.repair_block(height);
+                    break;
+                }
+                Err(error) => return Err(error),
+            };
             let reference = self.model.chain().at(height).expect("a committed block is on the chain");
             assert!(block.hash() == reference.hash, "the log and the chain disagree on the block at height {height}");
             bytes += block.body().len();
@@ -145,7 +154,11 @@ impl<D: Disk> Engine<D> {
     }
 
     fn start_blocks(&mut self, now: Moment) -> Result<(), ReadError> {
-        let blocks = self.next_blocks()?;
+        let blocks = self.next_blocks(now)?;
+        if blocks.is_empty() {
+            self.execution.await_damaged_block(now);
+            return Ok(());
+        }
         if !self.execution.runs_inline() {
             // A repair needs the state, which the snapshot phase of a busy service would never find idle.
             let (state, health) = (self.execution.executor(), self.divergence.health());

@@ -121,7 +121,7 @@ impl<D: Disk> Engine<D> {
     /// Runs all due work and returns what the host must do about the events since the last poll.
     ///
     /// # Errors
-    /// A block that this replica needs cannot be read back from the log. The process must stop.
+    /// Reading the log has failed in a way that no peer's copy repairs. The process must stop.
     pub fn poll(&mut self, now: Moment, wall: LogTime) -> Result<Output, ReadError> {
         if let Some(rollback) = self.own_rollback() {
             // Nothing that has accumulated may leave a replica whose data was rolled back.
@@ -275,9 +275,9 @@ impl<D: Disk> Engine<D> {
 
     /// Adds the log's pending work to `output`: the next batch, a compaction and a round reservation.
     fn flush_log(&mut self, now: Moment, output: &mut Output) {
-        // A replica that lost its log may not know the current members. Recovery starts only if the others were a
-        // quorum without it, so it stays dispensable until it has caught up.
-        let is_dispensable = || self.recovery.is_fetching() || self.model.is_dispensable();
+        // A replica that has lost blocks may not know the current members, so it keeps the answer from before.
+        let was_dispensable = self.log.was_dispensable();
+        let is_dispensable = || if self.recovery.is_fetching() { was_dispensable } else { self.model.is_dispensable() };
         let records = self.model.rollback().map_or(PeerRecords::NONE, RollbackDetector::records);
         let must_wait = matches!(&self.model, Model::Crash(crash) if crash.lost_blocks.holds_log());
         if !must_wait {

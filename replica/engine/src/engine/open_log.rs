@@ -115,8 +115,8 @@ impl<D: Disk> LogOpener<'_, D> {
         let unreported: Vec<Damage> = log.damage().filter(|found| !is_reported(found)).collect();
         damage.extend(unreported);
 
-        // One of one or two voters must not wait for its peers, which cannot form a quorum without it.
-        let is_sole_copy = target.is_none() && !log.is_dispensable();
+        // A replica without peers would wait for a lost block for ever, so it reports the damage and stops instead.
+        let is_sole_copy = target.is_none() && !log.has_peers();
         if is_sole_copy && error.is_none() {
             drop(log);
             return self.open_with_any_base(snapshots);

@@ -21,14 +21,15 @@ impl<D: Disk> Engine<D> {
         if self.log.has_detached() {
             self.rejoin_detached(now);
         }
+        let applied = self.execution.applied();
         if now >= self.block_repair.search.deadline() {
-            self.fetch_lost_blocks(now);
+            self.block_repair.fetch(now, self.model.chain(), applied, self.model.peers(), &mut self.outbox);
         }
-        // The peers may have compacted the missing block, in which case a snapshot covers it.
-        if let Some(height) = self.block_repair.take_snapshot_attempt(now)
+        // The peers may have compacted the lost block, in which case a snapshot covers it.
+        if let Some(height) = self.block_repair.take_snapshot_attempt(now, applied)
             && !planted!("no-snapshot-for-lost-block")
         {
-            self.snapshots.fetch_covering(height, &self.model);
+            self.snapshots.fetch_covering(height, applied, &self.model);
         }
         while let Some((peer, block)) = self.block_repair.next_request(now) {
             self.serve_block(now, peer, block);
@@ -68,13 +69,6 @@ impl<D: Disk> Engine<D> {
         let chain = self.model.chain();
         let committed = self.snapshots.take_back_set_aside(|block| chain.holds(block) || restored(block));
         self.notify(now, Notice::Restored { blocks: Box::new(blocks), certificate, committed });
-    }
-
-    fn fetch_lost_blocks(&mut self, now: Moment) {
-        let chain = self.model.chain();
-        let is_on_chain =
-            |block: BlockId| block.height > chain.base().height && chain.holds_hash(block.height, block.hash);
-        self.block_repair.fetch(now, is_on_chain, self.model.peers(), &mut self.outbox);
     }
 
     fn serve_block(&mut self, now: Moment, peer: Slot, block: BlockId) {

@@ -183,7 +183,9 @@ impl<D: Disk> Engine<D> {
                 options.announces_commits,
             )),
         };
-        let reservation = log.initial_reservation(is_recovering || model.is_dispensable());
+        // A replica that has lost blocks may not know the current members.
+        let is_dispensable = if is_recovering { log.was_dispensable() } else { model.is_dispensable() };
+        let reservation = log.initial_reservation(is_dispensable);
         reservation.store(&*disk).map_err(|source| {
             LogError::from(RecoveryError::Disk { action: "write", file: reservation::FILE, source })
         })?;

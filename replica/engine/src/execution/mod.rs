@@ -9,8 +9,8 @@
 //! Reads are further tasks, each on a frozen copy of the state, so neither blocks nor other reads wait for them.
 //! They start and are answered between two tasks of blocks, when the engine can judge the state.
 //!
-//! Execution *stalls* if the machine is unavailable on this replica, usually because it is compiling code. The engine
-//! then avoids leadership and tries again shortly.
+//! Execution *stalls* if the machine is unavailable on this replica, usually because it is compiling code, or if the
+//! next block is damaged on the disk. The engine then avoids leadership and tries again shortly.
 //!
 //! The state goes back to a snapshot at every restart, and after a divergence. It is *rebuilding* until it has reached
 //! every height that clients may have seen at this replica's address. The log cannot tell that height, because a
@@ -238,6 +238,13 @@ impl Execution {
     /// Returns when to take answers. The end of a task of blocks causes a poll.
     pub fn answers_at(&self) -> Moment {
         self.readings.iter().map(Reading::deadline).min().filter(|_| !self.is_busy()).unwrap_or(NEVER)
+    }
+
+    /// Stalls because the next block cannot be read. The next task of blocks, or a new state, ends that stall.
+    pub fn await_damaged_block(&mut self, now: Moment) {
+        let height = self.applied().next();
+        let reason = Unavailable(format!("block {height} is damaged on its disk, and no peer has sent a copy yet"));
+        self.stall = Some(Stall { reason, retry_at: now.plus(STALL_RETRY) });
     }
 
     /// Retries a stall when there is no work that would do so.

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bytes::Bytes;
+use lockstep_consensus::Chain;
 use lockstep_proof::{Certificate, Encoding};
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{Block, DecodeError, Digest, Height};
@@ -32,6 +33,16 @@ pub struct BlockId {
 }
 
 impl BlockId {
+    /// Returns whether the block is on the chain and not compacted, so that the log has a place for it.
+    pub(crate) fn is_stored_in(self, chain: &Chain) -> bool {
+        self.height > chain.base().height && chain.holds_hash(self.height, self.hash)
+    }
+
+    /// Returns whether the block is above the chain's base, and not on the chain.
+    pub(crate) fn is_detached_from(self, chain: &Chain) -> bool {
+        self.height > chain.base().height && !chain.holds_hash(self.height, self.hash)
+    }
+
     /// Returns the id of a block.
     pub fn of(block: &Block) -> Self {
         BlockId { height: block.height(), hash: block.hash() }

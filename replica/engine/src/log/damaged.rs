@@ -206,9 +206,9 @@ impl<D: Disk> DamagedLog<D> {
         segments.chain(self.found.damaged_copies.iter().cloned())
     }
 
-    /// Returns whether the other voters formed a quorum without this replica, when it last wrote to its log.
-    pub fn is_dispensable(&self) -> bool {
-        self.wal.metadata.dispensable
+    /// Returns whether the service had other members when this replica last wrote to its log.
+    pub fn has_peers(&self) -> bool {
+        self.wal.metadata.dispensable || self.wal.peer_records != *PeerRecords::NONE
     }
 
     /// Returns the head that the log had before its damage.
@@ -269,7 +269,7 @@ impl<D: Disk> DamagedLog<D> {
         &mut self,
         bases: &[Recovered],
         goal: BlockRef,
-        lend: impl Fn(BlockId) -> Option<BlockCopy>,
+        mut lend: impl FnMut(BlockId) -> Option<BlockCopy>,
     ) -> io::Result<Linked> {
         let is_base = |id: BlockId| bases.iter().any(|base| id_of(base.chain().base()) == id);
         let earlier_heads: Vec<BlockRef> = self.found.before_losses.iter().rev().flatten().copied().collect();
@@ -412,8 +412,7 @@ impl<D: Disk> DamagedLog<D> {
         let lasting_gaps = gaps.values().filter(|gap| !is_in_header(gap));
         log.damaged_segments = lasting_gaps.map(|gap| (gap.segment, describe(gap))).collect();
         if !is_complete {
-            let chain = recovered.chain();
-            blocks.retain(|id| id.height > chain.base().height && !chain.holds_hash(id.height, id.hash));
+            blocks.retain(|id| id.is_detached_from(recovered.chain()));
             blocks.set_goal(linked.goal);
             log.detached = blocks;
         }

@@ -109,8 +109,7 @@ impl Detached {
     /// Returns the last blocks of the former chain that are here and not on `chain`, lowest first.
     pub fn replaced_by(&self, chain: &Chain) -> Vec<BlockId> {
         let ancestry = self.former_head.into_iter().flat_map(|head| self.ancestry(id_of(head)));
-        let is_replaced = |id: &BlockId| id.height > chain.base().height && !chain.holds_hash(id.height, id.hash);
-        let mut replaced: Vec<BlockId> = ancestry.take_while(is_replaced).collect();
+        let mut replaced: Vec<BlockId> = ancestry.take_while(|id| id.is_detached_from(chain)).collect();
         replaced.reverse();
         replaced
     }

@@ -90,7 +90,7 @@ pub enum ReadError {
     #[error(transparent)]
     Wal(#[from] lockstep_wal::ReadError),
     /// The record is not a valid block.
-    #[error("failed to read block {height} back from the log: {source}; the replica stops and keeps its data")]
+    #[error("failed to read block {height} back from the log: {source}")]
     Block {
         /// The height of the block.
         height: Height,
@@ -98,6 +98,18 @@ pub enum ReadError {
         source: DecodeError,
     },
     /// The file that stands in for a damaged record could not be read.
-    #[error("the log has a {0}; the replica stops; restart it so that it fetches the block from the other replicas")]
+    #[error("the log has a {0}")]
     Copy(Damage),
+}
+
+impl ReadError {
+    /// Returns false for an I/O error that says nothing about the stored data, such as a lack of file descriptors.
+    pub(crate) fn may_be_damage(&self) -> bool {
+        match self {
+            ReadError::Wal(lockstep_wal::ReadError::Io(failure)) => failure.is_unreadable(),
+            ReadError::Wal(lockstep_wal::ReadError::Damaged { .. }) | ReadError::Block { .. } | ReadError::Copy(_) => {
+                true
+            }
+        }
+    }
 }

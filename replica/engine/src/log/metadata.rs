@@ -58,8 +58,9 @@ impl BatchMetadata {
         self.highest >= other.highest && self.timeout >= other.timeout && self.lead >= other.lead
     }
 
-    /// Raises the hard state and the highest rank to those of `other`.
+    /// Raises the hard state and the highest rank to those of `other`, which is from before a damage.
     pub fn merge(&mut self, other: BatchMetadata) {
+        self.dispensable = other.dispensable;
         self.highest = self.highest.max(other.highest);
         self.timeout = self.timeout.max(other.timeout);
         self.lead = self.lead.max(other.lead);

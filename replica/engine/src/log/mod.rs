@@ -239,6 +239,11 @@ impl<D: Disk> Log<D> {
         self.reserver.next(now, self.metadata.dispensable)
     }
 
+    /// Returns whether the other voters formed a quorum without this replica at its last batch, or before its damage.
+    pub fn was_dispensable(&self) -> bool {
+        self.metadata.dispensable
+    }
+
     /// Returns the round reservation that the caller must store at startup, before the replica sends anything.
     /// `dispensable` is true if the other voters form a quorum without this replica.
     pub fn initial_reservation(&mut self, dispensable: bool) -> Rounds {
@@ -354,7 +359,7 @@ impl<D: Disk> Log<D> {
     /// Returns the block at `height` of the current chain, from memory or from the disk.
     ///
     /// # Errors
-    /// Fails on an I/O error or a corrupt record. The replica must then stop.
+    /// Fails on an I/O error, or if the record is corrupt and no copy stands in for it.
     pub fn block(&self, height: Height) -> Result<Block, ReadError> {
         if let Some((_, block)) = self.bodies.get(&height) {
             return Ok(block.clone());

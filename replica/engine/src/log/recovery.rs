@@ -16,8 +16,8 @@
 //! segments are quarantined until step 3. A crash at any point is safe, because the file also records a truncation in
 //! progress.
 //!
-//! Recovery starts only if the other voters formed a quorum without this replica when it wrote its last batch.
-//! Otherwise no peer may have the lost blocks, so the replica keeps its data and stops.
+//! Only a new view ends a recovery from a lost end. That recovery therefore starts only if the other voters formed a
+//! quorum without this replica when it wrote its last batch. Otherwise the replica keeps its data and stops.
 
 use std::io;
 

@@ -111,8 +111,7 @@ impl<D: Disk> Log<D> {
 
     /// Returns an intact copy of a block, whether it is on the chain or not.
     pub(crate) fn find(&self, id: BlockId, chain: &Chain, is_byzantine: bool) -> Option<BlockCopy> {
-        let is_on_chain = id.height > self.base && chain.holds_hash(id.height, id.hash);
-        if !is_on_chain {
+        if !id.is_stored_in(chain) {
             return self.read_detached(id);
         }
         let block = self.block(id.height).ok()?;
@@ -134,7 +133,7 @@ impl<D: Disk> Log<D> {
     /// Takes a copy that is now durable.
     pub(crate) fn on_copy_stored(&mut self, id: BlockId, header: BlockHeader, chain: &Chain) {
         self.copies.add_file(id);
-        if id.height > self.base && chain.holds_hash(id.height, id.hash) {
+        if id.is_stored_in(chain) {
             self.copies.attach(id);
         } else if !self.detached.is_empty() {
             self.detached.insert(id.hash, Stored { header, records: None });

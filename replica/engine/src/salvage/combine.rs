@@ -12,8 +12,10 @@ use lockstep_types::{BlockRef, Digest, FaultModel, SnapshotRef};
 use lockstep_wal::Disk;
 
 use super::SalvageError;
+use super::certificates::LentCertificates;
 use super::volume::Volume;
 use crate::log::Linked;
+use crate::log::copies::{BlockCopy, BlockId};
 use crate::snapshot_files::manifest::Manifest;
 use crate::snapshot_files::read_chunk;
 
@@ -46,6 +48,7 @@ pub(super) struct Combined {
     pub linked: Linked,
     /// Lowest first.
     pub usable: Vec<Manifest>,
+    pub lent_certificates: LentCertificates,
 }
 
 /// Repairs `volume` as far as the `others` allow.
@@ -66,9 +69,15 @@ pub(super) fn combine<D: Disk>(
         |manifest: &Manifest| Recovered::above(manifest.block, manifest.log_time, manifest.configuration.clone());
     let mut bases = vec![Recovered::new(volume.genesis.configuration())];
     bases.extend(usable.iter().map(above));
-    let lend = |id| others.iter().find_map(|other| other.log.find(id));
+    let mut lent_certificates = LentCertificates::new();
+    let lend = |id: BlockId| {
+        let copies: Vec<BlockCopy> = others.iter().filter_map(|other| other.log.find(id)).collect();
+        let certificates = copies.iter().filter_map(|copy| copy.certificate.clone());
+        lent_certificates.insert(id.hash, certificates.collect());
+        copies.into_iter().next()
+    };
     let linked = volume.log.link_with_help(&bases, head, lend).map_err(SalvageError::of)?;
-    Ok(Combined { linked, usable })
+    Ok(Combined { linked, usable, lent_certificates })
 }
 
 /// Returns the manifests that may describe a state on the volume's chain up to `head`, lowest first.

@@ -121,7 +121,7 @@ impl<D: Disk> Salvage<D> {
     /// Chooses the snapshot to start from, and finds the caveats.
     fn finish(volume: Volume<D>, combined: Combined, chunks: &ChunkSources<D>) -> Result<Self, SalvageError> {
         let Volume { disk, replica, genesis, mut caveats, fence, target, manifests, log, lost_end, .. } = volume;
-        let Combined { linked, usable } = combined;
+        let Combined { linked, usable, lent_certificates } = combined;
         // A replica that had lost the end of its log has a target without a head.
         let had_lost_end = target.as_ref().is_some_and(|target| !target.names_head());
         if had_lost_end || (target.is_some() && !linked.is_complete()) {
@@ -158,7 +158,7 @@ impl<D: Disk> Salvage<D> {
 
         let (is_byzantine, mut history) = (genesis.fault_model == FaultModel::Byzantine, History::new(&genesis));
         if is_byzantine && let Some(log) = &mut log {
-            history = certificates::verify(&genesis, log, &chain)?;
+            history = certificates::verify(&genesis, log, &chain, &lent_certificates)?;
             // Certificates cover the blocks, but no snapshot.
             start = start.filter(|_| chain.base() != BlockRef::GENESIS);
         }

@@ -23,8 +23,6 @@ use crate::snapshot_files::{SnapshotError, read_chunk};
 #[derive(Debug, Default)]
 pub(super) struct ChunkSearch {
     pub search: Search,
-    /// The chunks that have arrived and are being written.
-    storing: BTreeSet<Digest>,
     /// The snapshot that was last tried in place of a lost block.
     last_covering: Option<SnapshotRef>,
 }
@@ -38,8 +36,7 @@ impl Snapshots {
             return;
         }
         let damaged = self.catalog.damaged_chunks().iter().copied();
-        let wanted = damaged.filter(|chunk| self.catalog.uses_chunk(*chunk) && !self.chunks.storing.contains(chunk));
-        let wanted: BTreeSet<Digest> = wanted.collect();
+        let wanted: BTreeSet<Digest> = damaged.filter(|chunk| self.catalog.uses_chunk(*chunk)).collect();
         let peers = if planted!("chunk-not-fetched") { BTreeSet::new() } else { consensus.peers() };
         for (peer, digest) in self.chunks.search.poll(now, &wanted, peers).requests {
             out.send(peer, PeerMessage::FetchChunk { digest });
@@ -54,17 +51,15 @@ impl Snapshots {
         let is_authentic = |bytes: &&Bytes| Digest::of(bytes) == digest;
         let Some(bytes) = bytes.filter(is_authentic) else { return self.chunks.search.on_refusal(from, digest) };
         self.chunks.search.on_found(from, digest);
-        self.chunks.storing.insert(digest);
         out.start_job(Job::ReplaceChunk { digest, bytes: bytes.clone(), reserve: self.reserve });
     }
 
     /// Handles the end of that job. Returns whether the last damaged chunk of some snapshot is now repaired.
     #[must_use]
     pub fn on_chunk_replaced(&mut self, now: Moment, digest: Digest, result: Result<(), SnapshotError>) -> bool {
-        self.chunks.storing.remove(&digest);
+        self.chunks.search.on_stored(now, digest, result.is_ok());
         if let Err(error) = result {
             self.record_error(&error);
-            self.chunks.search.postpone(now, digest);
             return false;
         }
         let intact_before = self.catalog.intact().count();
@@ -133,14 +128,15 @@ impl Snapshots {
 
     /// Starts to fetch an agreed snapshot that covers the lost block at `height`, unless a fetch is running. Each
     /// attempt takes the next older one, since the newest may have no intact copy.
-    pub fn fetch_covering(&mut self, height: Height, consensus: &impl ConsensusView) {
+    pub fn fetch_covering(&mut self, height: Height, applied: Height, consensus: &impl ConsensusView) {
         if !self.fetcher.is_idle() {
             return;
         }
         let announced = self.announcements.known().filter(|snapshot| self.is_trusted(*snapshot, consensus));
         let mut agreed: BTreeSet<SnapshotRef> = announced.collect();
         agreed.extend(self.catalog.agreements());
-        agreed.retain(|snapshot| snapshot.block.height >= height && !consensus.chain().holds(snapshot.block));
+        let is_ahead = |block: BlockRef| block.height > applied || !consensus.chain().holds(block);
+        agreed.retain(|snapshot| snapshot.block.height >= height && is_ahead(snapshot.block));
         let older = self.chunks.last_covering.and_then(|last| agreed.range(..last).next_back());
         if let Some(snapshot) = older.or(agreed.last()).copied() {
             self.chunks.last_covering = Some(snapshot);

@@ -189,6 +189,8 @@ pub(crate) struct Snapshots {
 
     /// The inventory at startup. If it was lost, this is empty, or `None` if a manifest may be lost too.
     listed_at_start: Option<BTreeSet<String>>,
+    /// Whether startup is still verifying the chunks that it has not read.
+    is_verifying: bool,
     last_error: Option<String>,
     /// Damage that has not been reported to the host yet.
     unreported: Vec<Damage>,

@@ -142,9 +142,18 @@ impl Snapshots {
         if executor.is_some() {
             self.start_repair(now, executor, health, consensus.log_base(), out);
         }
-        if self.base_fetch.poll_idle(now) && health.stuck && self.is_log_too_long(log) {
+        if self.base_fetch.poll_idle(now) && health.stuck && self.is_log_too_long(log) && self.may_give_up_pieces() {
             self.fetch_base(now, consensus, out);
         }
+    }
+
+    /// Returns whether the local snapshots and blocks may go on the peers' word that they have a newer snapshot.
+    ///
+    /// Whatever has damaged this replica may have hit the peers too, which announce a snapshot until they notice. The
+    /// local pieces may then be the last intact ones. They stay until a whole snapshot has arrived, or space is short.
+    fn may_give_up_pieces(&self) -> bool {
+        let may_have_damage = self.is_verifying || self.catalog.has_damaged_chunk() || self.catalog.has_lost_manifest();
+        !may_have_damage || self.catalog.is_disk_tight()
     }
 
     /// Starts the next step of the snapshot that is being written, unless it must wait.
@@ -241,6 +250,10 @@ impl Snapshots {
         }
         let floor = self.catalog.retention_floor();
         if floor <= consensus.log_base() || self.delays_compaction() {
+            return None;
+        }
+        // If the snapshots turn out to be damaged, the log is the only way back to a state.
+        if self.is_verifying && !self.catalog.is_disk_tight() {
             return None;
         }
         if self.is_log_too_long(log) {

@@ -67,6 +67,7 @@ impl Snapshots {
             pins: Vec::new(),
             holds: super::Holds::default(),
             listed_at_start: None,
+            is_verifying: false,
             last_error: None,
             unreported: Vec::new(),
         };
@@ -233,7 +234,7 @@ impl Snapshots {
     }
 
     /// Starts to verify the chunks that startup did not read. `loaded` is the height of a snapshot that it has read.
-    pub fn start_verification(&self, loaded: Option<Height>, out: &mut Outbox) {
+    pub fn start_verification(&mut self, loaded: Option<Height>, out: &mut Outbox) {
         let loaded = self.catalog.with_chunks().find(|snapshot| Some(snapshot.height()) == loaded);
         let was_read =
             |chunk| self.catalog.damaged_chunks().contains(&chunk) || loaded.is_some_and(|loaded| loaded.has(chunk));
@@ -259,7 +260,7 @@ impl Snapshots {
     }
 
     /// Starts a job for the next chunks that are still in use. Jobs run in order, so no sweep removes them first.
-    fn verify_next(&self, mut rest: Vec<Chunk>, out: &mut Outbox) {
+    fn verify_next(&mut self, mut rest: Vec<Chunk>, out: &mut Outbox) {
         let (mut chunks, mut bytes) = (Vec::new(), 0);
         while bytes < VERIFY_BYTES_PER_JOB
             && let Some(chunk) = rest.pop()
@@ -269,7 +270,8 @@ impl Snapshots {
                 chunks.push(chunk.digest);
             }
         }
-        if !chunks.is_empty() {
+        self.is_verifying = !chunks.is_empty();
+        if self.is_verifying {
             out.start_job(Job::Verify { chunks, rest });
         }
     }

@@ -253,6 +253,8 @@ fn corrupt_log_of_last_remaining_voter_is_left_untouched() {
             membership.settled && membership.committed.voter(slot(gone)).is_none()
         });
     }
+    // The replica forgets its former peers within a second.
+    group.run_for_ms(1_000);
     group.put(last, "alone".to_owned(), 7);
     group.down(last);
     damage_last_batch(&group, last);

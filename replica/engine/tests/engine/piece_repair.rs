@@ -9,7 +9,7 @@ use lockstep_engine::snapshot_files::manifest::{chunk_digest, is_manifest};
 use lockstep_engine::{EngineOptions, Operation};
 use lockstep_machine::ChunkSizes;
 use lockstep_types::kv::{KvReply, KvRequest};
-use lockstep_types::{Command, Digest};
+use lockstep_types::{Change, Command, Digest, NotReadyCode};
 use lockstep_wal::{FileDisk, is_segment};
 
 use crate::group::byzantine::ADMIN;
@@ -192,6 +192,77 @@ fn sole_voter_starts_if_a_snapshot_covers_its_damage() {
     write_keys(&mut group, 6..KEYS);
     restart(&mut group, &[1], |group| damage_block(group, 1, 3));
     assert_whole(&mut group, &[1]);
+}
+
+#[test]
+fn two_voters_repair_each_other() {
+    let mut group = start(3, options());
+    write_keys(&mut group, 0..6);
+    let removed = group.follower();
+    let (leader, other) = group.leader_and_other(removed);
+    group.change(leader, Change::Remove { slot: slot(removed) }).unwrap();
+    group.until("two voters are left", |group| group.status(other).membership.settled);
+    group.down(removed);
+    write_keys(&mut group, 6..KEYS);
+    restart(&mut group, &[leader, other], |group| {
+        damage_block(group, leader, 3);
+        damage_block(group, other, 8);
+    });
+    assert_whole(&mut group, &[leader, other]);
+
+    // The recovery has not made either believe that the other is a quorum.
+    group.down(other);
+    for segment in group.files(other, is_segment) {
+        fs::remove_file(group.folder(other).join(segment)).unwrap();
+    }
+    assert!(group.try_up(other).unwrap_err().to_string().contains("is gone"));
+}
+
+/// Returns a group, and a follower that has stored all keys and has yet to read them from its log to execute them.
+fn with_backlog() -> (Group, u32) {
+    let mut group = Group::stopped(3, options());
+    group.genesis.snapshot_bytes = 1 << 30;
+    (1..=3).for_each(|replica| _ = group.up_with_background(replica));
+    write_keys(&mut group, []);
+    let follower = group.follower();
+    group.pause_task(follower, true);
+    let leader = group.leader().unwrap();
+    group.put(leader, "the task that is paused".to_owned(), 1);
+    (0..KEYS).for_each(|number| group.put(leader, key(number), 200));
+    // A long backlog leaves the memory.
+    (0..40).for_each(|_| group.put(leader, "z".to_owned(), 1));
+    group.run_for_ms(50);
+    (group, follower)
+}
+
+#[test]
+fn replica_that_meets_a_damaged_block_while_executing_waits_for_a_copy() {
+    let (mut group, follower) = with_backlog();
+    let (leader, other) = group.leader_and_other(follower);
+    group.down(other);
+    damage_block(&group, follower, 5);
+    damage_block(&group, leader, 5);
+    group.pause_task(follower, false);
+    group.run_for_ms(3_000);
+    let status = group.status(follower);
+    assert_eq!(status.not_ready_code, Some(NotReadyCode::ExecutionStalled));
+    assert!(status.not_ready.unwrap().contains("is damaged on its disk"));
+    assert_eq!(group.reported(follower), [lockstep_wal::segment_file(1)]);
+
+    group.up(other);
+    assert_whole(&mut group, &[1, 2, 3]);
+}
+
+#[test]
+fn snapshot_replaces_a_damaged_block_that_is_next_to_execute() {
+    let (mut group, follower) = with_backlog();
+    let leader = group.leader().unwrap();
+    group.ask(leader, Operation::Command(Command::Snapshot.encode()));
+    group.until("the snapshot is agreed", |group| group.status(leader).snapshots.agreed.is_some());
+    (1..=3).for_each(|replica| damage_block(&group, replica, 5));
+    group.pause_task(follower, false);
+    group.until("the follower has a snapshot", |group| group.status(follower).snapshots.counters.installed == 1);
+    assert_whole(&mut group, &[1, 2, 3]);
 }
 
 #[test]

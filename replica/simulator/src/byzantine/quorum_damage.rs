@@ -46,6 +46,7 @@ impl World {
         let outcome = damage_all(&victims, FaultModel::Byzantine, configuration.quorum(), false, &mut self.random);
         let Some(outcome) = outcome else { return };
 
+        self.trace.line(self.now, format_args!("{}", outcome.way_back));
         for injury in &outcome.injuries {
             self.trace.line(self.now, format_args!("{}: {injury}", self.hosts[injury.host].name));
             self.hosts[injury.host].is_damaged = true;

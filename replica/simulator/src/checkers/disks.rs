@@ -351,11 +351,6 @@ impl Checkers {
         self.replicas[replica].was_damaged
     }
 
-    /// Returns whether a replica may have started without reading a damaged segment.
-    pub fn has_unread_damage(&self, replica: usize) -> bool {
-        !self.replicas[replica].indexed_blocks.is_empty()
-    }
-
     /// Returns the owner of a replica's log.
     pub fn log_id(&self, replica: usize) -> &WalId {
         &self.ids[replica]

@@ -66,6 +66,7 @@ impl fmt::Display for Injury {
 /// The damage that was done.
 pub(crate) struct Outcome {
     pub injuries: Vec<Injury>,
+    pub way_back: WayBack,
     /// Whether the service must return whole.
     pub is_repairable: bool,
     /// Whether every replica that will run has lost a piece that the service needs.
@@ -75,7 +76,7 @@ pub(crate) struct Outcome {
 }
 
 /// What must survive for the service to return.
-struct WayBack {
+pub(crate) struct WayBack {
     /// The hosts of the quorum.
     quorum: BTreeSet<usize>,
     snapshot_height: Height,
@@ -119,7 +120,14 @@ pub(crate) fn damage_all<'a>(
         hits_all: victims.iter().filter(|victim| victim.will_run).all(lost_needed_piece),
         has_voter_behind: victims.iter().filter(|victim| way_back.quorum.contains(&victim.host)).any(is_behind),
         injuries,
+        way_back,
     })
+}
+
+impl fmt::Display for WayBack {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the way back starts at height {}, on the hosts {:?}", self.snapshot_height, self.quorum)
+    }
 }
 
 impl WayBack {

@@ -25,10 +25,7 @@ impl World {
 
     /// Stops a process that has reported a fatal error. An injected disk fault must explain the error.
     pub(super) fn stop(&mut self, replica: usize, error: &dyn Display) -> Result<(), Violation> {
-        // A replica that starts from a checkpoint does not read its whole log. If it later has to execute a damaged
-        // block, it stops, and its next start fetches that block.
-        let met_damage = self.checkers.has_unread_damage(replica) && error.to_string().contains("is damaged");
-        let failed = met_damage || self.hosts[replica].disk.explains(error);
+        let failed = self.hosts[replica].disk.explains(error);
         require!(failed, "no errors on a healthy disk", "{}: {error}", slot(replica));
         self.counters.add(Kind::DiskFailed);
         self.trace.line(self.now, format_args!("{} stops: {error}", slot(replica)));

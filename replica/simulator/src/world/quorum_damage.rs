@@ -41,7 +41,9 @@ impl World {
         }
 
         let voters: Vec<usize> = members.iter().copied().filter(|replica| self.is_voter(*replica)).collect();
-        let stays_down = may_keep_down && self.random.percent(VOTER_DOWN_PERCENT);
+        // Each of two voters needs the other, and does not start without the end of its log.
+        let tolerates_fault = voters.len() > 2;
+        let stays_down = may_keep_down && tolerates_fault && self.random.percent(VOTER_DOWN_PERCENT);
         let down = stays_down.then(|| self.random.pick(&voters));
         let disks: Vec<Arc<SimDisk>> = self.hosts.iter().map(|host| Arc::clone(&host.disk)).collect();
         let intact: Vec<SimDisk> = disks.iter().map(|disk| disk.synced_copy()).collect();
@@ -50,7 +52,7 @@ impl World {
             let disk = &*disks[host];
             let Some(holdings) = Holdings::read(disk, self.checkers.log_id(host)) else { return Ok(()) };
             // A replica that has missed membership changes may take itself for the only voter.
-            if !self.checkers.others_form_quorum(host, disk, &mut self.counters)? {
+            if tolerates_fault && !self.checkers.others_form_quorum(host, disk, &mut self.counters)? {
                 return Ok(());
             }
             victims.push(Victim {
@@ -63,9 +65,11 @@ impl World {
         }
 
         let quorum = FaultModel::Crash.quorum(voters.len());
-        let may_exceed = down.is_none() && self.random.percent(EXCEEDING_PERCENT);
+        let may_exceed = down.is_none() && tolerates_fault && self.random.percent(EXCEEDING_PERCENT);
         let outcome = damage_all(&victims, FaultModel::Crash, quorum, may_exceed, &mut self.random);
         let Some(outcome) = outcome else { return Ok(()) };
+        let verdict = if outcome.is_repairable { "open" } else { "blocked" };
+        self.trace.line(self.now, format_args!("{}, and is {verdict}", outcome.way_back));
         for injury in &outcome.injuries {
             self.trace.line(self.now, format_args!("{}: {injury}", slot(injury.host)));
             self.hosts[injury.host].disk_faulted = true;
@@ -83,7 +87,7 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether the members are settled, at least three of them vote, and none has a fault of another kind that
+    /// Returns whether the members are settled, at least two of them vote, and none has a fault of another kind that
     /// costs it data.
     fn may_damage_all(&self) -> bool {
         let is_sound = |replica: usize| {
@@ -94,7 +98,7 @@ impl World {
         };
         let mut members = (0..self.hosts.len()).filter(|replica| self.is_member(*replica));
         let has_all_members = members.clone().count() == self.config().members().count();
-        self.config().voters().len() > 2 && !self.is_busy() && has_all_members && members.all(is_sound)
+        self.config().voters().len() > 1 && !self.is_busy() && has_all_members && members.all(is_sound)
     }
 
     /// Returns whether the damage has exceeded the guarantee, and some of it is still unrepaired.

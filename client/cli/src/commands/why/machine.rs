@@ -72,7 +72,8 @@ pub fn stalled(row: &Row, rows: &[Row], context: &Context) -> Option<Finding> {
     let others_serve = rows.iter().filter_map(Row::status).any(|status| status.is_ready());
     let severity = if others_serve { Severity::Wrong } else { Severity::Down };
     let next = "a replica may compile the code when it starts, so wait; if the compilation fails, give the replica \
-                more memory; if it needs a newer release, upgrade it";
+                more memory; if it needs a newer release, upgrade it; if a block is damaged, start the other \
+                replicas, which have copies";
     Some(Finding::new(severity, Reason::ExecutionStalled, &context.name(row), format!("not ready: {why}"), next))
 }
 

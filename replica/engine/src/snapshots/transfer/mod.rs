@@ -10,6 +10,9 @@
 //! stays silent with a request outstanding is dropped until it responds again. Peers that announce the snapshot during
 //! the transfer are added.
 //!
+//! A peer that lacks a chunk is dropped too, but it may have others that nobody else has. When no source is left, such
+//! peers are asked for the next missing chunk, and the one that has it becomes a source again.
+//!
 //! A transfer performs no I/O. Its owner sends the requests and starts the jobs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -46,8 +49,10 @@ pub(super) struct Transfer {
     peers: VecDeque<Slot>,
     /// The time of each peer's last valid reply.
     last_reply: BTreeMap<Slot, Moment>,
-    /// The peers that turned out not to have the snapshot.
+    /// The peers that have sent false data.
     excluded: BTreeSet<Slot>,
+    /// The peers that lack a part of the snapshot, with the digests that they have refused.
+    partial: BTreeMap<Slot, BTreeSet<Digest>>,
     /// Microseconds that a peer may stay silent with a request outstanding.
     timeout: u64,
     /// The microseconds that the network currently adds to it.
@@ -124,6 +129,7 @@ impl Transfer {
             peers: peers.into_iter().collect(),
             last_reply: BTreeMap::new(),
             excluded: BTreeSet::new(),
+            partial: BTreeMap::new(),
             timeout,
             network_delay: 0,
             had_timeout: false,
@@ -178,8 +184,14 @@ impl Transfer {
         requested.max(self.last_reply.get(&peer).copied().unwrap_or_default()).plus(self.timeout + self.network_delay)
     }
 
-    /// Adds a peer that has the snapshot.
+    /// Adds a peer that has announced the snapshot, unless it has refused a part of it since.
     pub fn add_source(&mut self, peer: Slot) {
+        if !self.partial.contains_key(&peer) {
+            self.use_peer(peer);
+        }
+    }
+
+    fn use_peer(&mut self, peer: Slot) {
         if !self.excluded.contains(&peer) && !self.peers.contains(&peer) {
             self.peers.push_back(peer);
         }
@@ -221,14 +233,19 @@ impl Transfer {
         if !wanted {
             return;
         }
-        // Data that does not match its digest counts as a refusal.
-        let Some(bytes) = bytes.filter(|bytes| Digest::of(bytes) == digest) else {
-            self.excluded.insert(from);
+        let Some(bytes) = bytes else {
+            self.partial.entry(from).or_default().insert(digest);
             self.drop_peer(from);
             return;
         };
+        if Digest::of(&bytes) != digest {
+            self.excluded.insert(from);
+            self.partial.remove(&from);
+            self.drop_peer(from);
+            return;
+        }
         self.last_reply.insert(from, now);
-        self.add_source(from);
+        self.use_peer(from);
         match &mut self.stage {
             Stage::Manifest { requested } => match Manifest::decode(bytes) {
                 Ok(manifest) if manifest.service == self.service && manifest.block == self.snapshot.block => {
@@ -286,7 +303,10 @@ impl Transfer {
         let silent: BTreeSet<Slot> =
             self.outstanding().filter(|request| now >= self.timeout_at(*request)).map(|(peer, _)| peer).collect();
         self.had_timeout |= !silent.is_empty();
-        silent.into_iter().for_each(|peer| self.drop_peer(peer));
+        for peer in silent {
+            self.partial.remove(&peer);
+            self.drop_peer(peer);
+        }
         match &mut self.stage {
             Stage::Manifest { requested: Some(_) } => None,
             Stage::Manifest { requested } => {
@@ -305,8 +325,16 @@ impl Transfer {
                     return (in_memory == 0).then_some(TransferStep::Install);
                 }
                 if self.peers.is_empty() {
+                    if !requested.is_empty() || !arrived.is_empty() {
+                        return None;
+                    }
+                    let next = *missing.queue.first_key_value()?.1;
+                    let may_have_it = self.partial.iter().find(|(_, refused)| !refused.contains(&next));
                     // The next attempt reuses what has been written.
-                    return arrived.is_empty().then_some(TransferStep::Fail);
+                    let Some((peer, _)) = may_have_it else { return Some(TransferStep::Fail) };
+                    missing.remove(&next);
+                    requested.insert(next, (*peer, now));
+                    return Some(TransferStep::Request(*peer, next));
                 }
                 let leader_window = if self.peers.len() == 1 { LEADER_IN_FLIGHT } else { 1 };
                 let has_capacity = |peer: &Slot| {

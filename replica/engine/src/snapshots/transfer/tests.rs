@@ -151,6 +151,23 @@ fn corrupt_chunk_is_requested_from_another_peer() {
 }
 
 #[test]
+fn peers_that_each_have_half_of_the_chunks_complete_a_transfer() {
+    let manifest = manifest(60);
+    let mut transfer = with_manifest(&manifest, &[1, 3]);
+    let holder = |digest: Digest| slot(if digest.as_bytes()[0].is_multiple_of(2) { 1 } else { 3 });
+    while transfer.progress().0 < 60 {
+        for (peer, digest) in requests(&mut transfer, at(1)) {
+            if holder(digest) == peer {
+                reply(&mut transfer, at(1), (peer, digest));
+            } else {
+                transfer.on_reply(at(1), peer, digest, None, |_| false);
+            }
+        }
+    }
+    assert_eq!(transfer.next(at(1), None), Some(TransferStep::Install));
+}
+
+#[test]
 fn transfer_fails_after_trying_each_silent_peer() {
     let manifest = manifest(1);
     let mut transfer = Transfer::new(manifest.reference(), SERVICE, [slot(1), slot(3)], SECOND);
