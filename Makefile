@@ -84,7 +84,7 @@ exhaustive: ## explores all states of three replicas within bounds (3 minutes, 2
 planted: ## enables each planted bug and checks that a test finds it; options: BUG=read SEEDS=0..500 SHORT=1
 	RUSTFLAGS="--cfg planted" cargo run --quiet --release -p lockstep-simulator --target-dir $(PLANTED_DIR) -- \
 		--hunt "$(BUG)" --seeds $(if $(filter command%,$(origin SEEDS)),$(SEEDS),0..10000) --jobs 2 $(if $(SHORT),--short)
-	RUSTFLAGS="--cfg planted" cargo test --quiet --release -p lockstep-engine --test engine --target-dir $(PLANTED_DIR) planted
+	RUSTFLAGS="--cfg planted" cargo test --quiet --release -p lockstep-engine --test engine --target-dir $(PLANTED_DIR) planted -- --test-threads 1
 	RUSTFLAGS="--cfg planted" cargo test --quiet --release -p lockstep-simulator --test journal --target-dir $(PLANTED_DIR)
 
 fuzz: ## fuzzes the decoders and consensus; options: TARGET=wal SECONDS=600

@@ -139,14 +139,11 @@ impl Planner<'_> {
         if let Some(blocker) = self.blocker(&Change::Remove { slot }, Purpose::ScaleDown) {
             return Some(self.wait(plan, blocker));
         }
-        let stays = |(other, _): &(usize, &Replica)| {
-            sites::stays(self.service, self.observed, *other) && self.observed.is_ready(*other, self.genesis)
-        };
+        let is_ready = |other: usize| self.observed.is_ready(other, self.genesis);
+        let stays = |other: usize| sites::stays(self.service, self.observed, other) && is_ready(other);
         // A smaller site promotes its first voter only after this one has shrunk, so a surplus voter leads meanwhile.
-        let other = |(other, _): &(usize, &Replica)| {
-            self.service.site.is_some() && *other != ordinal && self.observed.is_ready(*other, self.genesis)
-        };
-        Some(match self.observed.everywhere().find(stays).or_else(|| self.observed.everywhere().find(other)) {
+        let is_surplus = |other: usize| self.service.site.is_some() && other != ordinal && is_ready(other);
+        Some(match self.observed.successor(stays).or_else(|| self.observed.successor(is_surplus)) {
             Some((to, replica)) => {
                 let target = replica.id;
                 Decision::Act(Action::HandOver { leader: ordinal, to, target, plan: Some(plan) })

@@ -166,7 +166,7 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
     }
     // Only the leader is outdated. All other voters are ready, and the local ones are updated.
     let ready = |ordinal: usize| ordinal != leader && observed.is_ready(ordinal, genesis);
-    let (to, replica) = observed.everywhere().find(|(place, _)| ready(*place))?;
+    let (to, replica) = observed.successor(ready)?;
     Some(Decision::Act(Action::HandOver { leader, to, target: replica.id, plan: None }))
 }
 

@@ -333,8 +333,10 @@ impl Replica {
         }
         let is_untried = |voter: &Slot| !candidate.nominations.contains_key(voter);
         let may_lead = |voter: &Slot| self.config().voter(*voter).is_some() && !self.fenced_peers.contains(voter);
+        // The last leader has failed or is leaving, whatever its last report says.
+        let last_leader = self.chain.head().view.leader;
         let able = self.timing.handicaps.iter().filter(|(_, handicap)| **handicap < SEVERE_HANDICAP);
-        let choices = able.filter(|(voter, _)| is_untried(voter) && may_lead(voter));
+        let choices = able.filter(|(voter, _)| **voter != last_leader && is_untried(voter) && may_lead(voter));
         choices.min_by_key(|(_, handicap)| **handicap).map(|(voter, _)| *voter)
     }
 

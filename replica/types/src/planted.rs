@@ -109,7 +109,9 @@ pub const BUGS: &[Bug] = &[
     bug("votes-across-damage", "a replica votes before it has recovered lost blocks", "Alagappan et al., 2018"),
     bug("recovering-serves-nothing", "a recovering replica withholds its intact blocks", "Alagappan et al., 2018"),
     bug("fenced-serves-nothing", "a replica without a state withholds its intact chunks", "Alagappan et al., 2018"),
-    bug("chunks-of-lost-manifest-swept", "the chunks of a damaged manifest are removed", "Alagappan et al., 2018"),
+    bug("chunks-of-lost-manifest-swept", "the chunks of a damaged manifest are removed", "Alagappan et al., 2018")
+        .directed("chunks_outlive_their_lost_manifests"),
+    bug("repaired-head-unrecorded", "a recovery ends before the log has its repaired head", "vote-after-log-loss"),
     bug("chunk-not-fetched", "a damaged chunk is not requested from the peers", "Ganesan et al., 2017"),
     bug("no-snapshot-for-lost-block", "no snapshot replaces a block that no peer has", "Ganesan et al., 2017"),
     bug("agreement-forgotten", "a restart forgets which snapshots are agreed", "Alagappan et al., 2018"),
@@ -219,6 +221,7 @@ pub const BUGS: &[Bug] = &[
     pause_bug("slow-leader-stays", "a degraded leader does not hand over", "Lockstep 0.1.3"),
     pause_bug("handicaps-ignored", "leadership goes to a replica that cannot serve", "Lockstep 0.1.3"),
     pause_bug("followers-outrun", "the leader ignores the execution of its followers", "Lockstep 0.1.3"),
+    pause_bug("slow-link-to-leader-ready", "a follower judges only its round trip to a quorum", "Lockstep 0.1.3"),
     pause_bug("one-way-link-ready", "a replica that cannot reach its leader stays ready", "Lockstep 0.1.3"),
     pause_bug("degraded-replica-ready", "a replica whose execution hangs stays ready", "Lockstep 0.1.3"),
     pause_bug("freeze-counts-as-distance", "a freeze raises the election timeout", "Lockstep 0.1.3"),

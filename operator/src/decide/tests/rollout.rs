@@ -25,6 +25,16 @@ fn followers_go_first_and_the_leader_after_a_transfer() {
 }
 
 #[test]
+fn leadership_passes_over_a_degraded_voter() {
+    let service = with_genesis(example());
+    let mut cluster = cluster(&service, &[(Ready, N), (Leader, O), (Ready, N)]);
+    let mut report = lockstep_client::StatusReport::new(lockstep_client::ReplicaStatus::unborn(id(0), 1), None);
+    report.warnings.push(lockstep_client::Warning::new(lockstep_client::WarningKind::SlowLink, false, String::new()));
+    cluster.details.reports.insert(0, report);
+    assert_eq!(summary(&run(&service, &cluster)), "transfer 1→2");
+}
+
+#[test]
 fn memory_limit_is_not_lowered_below_what_the_state_needs() {
     let decision = |(wanted, state_mib, on_disk): (&str, u64, Option<bool>)| {
         let yaml = include_str!("../../../../examples/kv.yaml").replace("replicas: 3", "replicas: 1");

@@ -128,15 +128,13 @@ pub fn plan(service: &Service, observed: &Observed, nodes: &Nodes, pace: &Pace, 
     let is_fit = |&(ordinal, replica): &(usize, &Replica)| {
         let report = observed.details.reports.get(&ordinal);
         let usage = report.and_then(|report| report.usage);
-        let is_degraded =
-            report.is_some_and(|report| report.warnings.iter().any(|warning| warning.kind.is_degradation()));
         matches!(node(observed, nodes, ordinal), Node::Found { zone: Some(own), is_cordoned: false } if own == zone)
             && observed.is_ready(ordinal, genesis)
             && observed.pods[&ordinal].stable
             && replica.caught_up
             && leader.connected_peers.contains(&replica.id)
             && usage.is_none_or(|usage| !usage.disk_low)
-            && !is_degraded
+            && !observed.is_degraded(ordinal)
     };
     let fit: Vec<_> = observed.replicas().filter(is_fit).collect();
     if fit.is_empty() || !pace.is_due(now) {

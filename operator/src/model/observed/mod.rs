@@ -422,6 +422,18 @@ impl Observed {
         })
     }
 
+    /// Returns true if the replica of this ordinal reports that it is much slower than other voters.
+    pub fn is_degraded(&self, ordinal: usize) -> bool {
+        let report = self.details.reports.get(&ordinal);
+        report.is_some_and(|report| report.warnings.iter().any(|warning| warning.kind.is_degradation()))
+    }
+
+    /// Returns the first of the replicas at all sites that are `eligible` to lead. A degraded one comes last, because it
+    /// would take the transfer for an admin's choice and keep leading.
+    pub fn successor(&self, eligible: impl Fn(usize) -> bool) -> Option<(usize, &Replica)> {
+        self.everywhere().filter(|(place, _)| eligible(*place)).min_by_key(|(place, _)| self.is_degraded(*place))
+    }
+
     /// Returns the number of ready voters at all sites.
     pub fn ready(&self, genesis: &Genesis) -> usize {
         self.ready_places(genesis).count()

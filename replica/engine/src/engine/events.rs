@@ -143,6 +143,9 @@ impl<D: Disk> Engine<D> {
             Event::Executed(done) => self.on_executed(now, done),
             Event::PeerConnected(peer, supported) => {
                 self.features.on_peer_connected(peer, supported);
+                if supported < FeatureLevel::CLOCKS {
+                    self.links.close(peer);
+                }
                 self.clock.report_now();
                 self.snapshots.on_peer_connected(peer);
                 self.block_repair.search.on_connected(peer);
@@ -178,11 +181,12 @@ impl<D: Disk> Engine<D> {
     }
 
     fn on_peer_message(&mut self, now: Moment, from: Slot, epoch: Epoch, message: PeerMessage) {
-        if let PeerMessage::Consensus(Message::HandOver { next, .. }) = &message
+        if let PeerMessage::Consensus(Message::HandOver { view, next }) = &message
+            && *view == self.model.view()
             && next.leader == self.model.me()
             && !self.is_byzantine()
         {
-            self.health.on_appointed();
+            self.health.on_appointed(from);
         }
         let out = &mut self.outbox;
         match message {

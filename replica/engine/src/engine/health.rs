@@ -37,12 +37,16 @@ impl<D: Disk> Engine<D> {
             // The role changes with every round, but the builder of the last block stays the first proposer.
             Model::Byzantine(_) => self.model.view().leader == self.model.me(),
         };
+        // A Byzantine voter passes its requests to all others.
+        let leader = self.model.leader(now).filter(|_| !self.is_byzantine());
         let circumstances = Circumstances {
             config,
-            round_trip: self.links.quorum_round_trip(now, config),
+            quorum_round_trip: self.links.quorum_round_trip(now, config),
+            leader: leader.and_then(|leader| Some((leader, self.links.round_trip_to(now, leader)?))),
             peers: self.links.health_reports(now, config),
             unheard: self.links.unheard_voters(now, config, self.model.me()),
             leads,
+            is_nominated: self.model.view().leader == self.model.me(),
             is_unable,
             backlog: last_block.height.above(self.execution.applied()),
             is_rebuilding,

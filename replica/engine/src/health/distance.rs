@@ -1,4 +1,4 @@
-//! Judges a replica's round trip to a quorum. All durations are in microseconds.
+//! Judges a replica's round trip to a quorum, or to the leader. All durations are in microseconds.
 //!
 //! A long round trip is not always a fault, because an admin may want the leader in a distant site. It counts only if
 //! it is much longer than it used to be, or longer than any distance on earth explains.
@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use lockstep_consensus::Moment;
 use lockstep_types::Epoch;
 
-use crate::links::QuorumRoundTrip;
+use crate::links::RoundTrip;
 
 /// The shortest time between two samples.
 const SAMPLE_INTERVAL: u64 = 90_000;
@@ -23,23 +23,25 @@ const USUAL_MEMORY: u64 = 1_800_000_000;
 /// The same for the round trip that an admin can have known of.
 const KNOWN_MEMORY: u64 = 15_000_000;
 
-/// The history of the round trip to a quorum.
+/// The history of a round trip.
 #[derive(Debug, Default)]
 pub(super) struct Distance {
     /// The epoch of the voters to which the history refers.
     epoch: Epoch,
     /// The recent samples, newest first.
-    samples: VecDeque<QuorumRoundTrip>,
+    samples: VecDeque<RoundTrip>,
     sample_at: Moment,
     usual: Shortest,
     known: Shortest,
     /// The round trip that this replica had when leadership was transferred to it.
     accepted: u64,
+    /// The time of the last sample that was long.
+    long_at: Option<Moment>,
 }
 
 impl Distance {
-    /// Notes the round trip, which is `None` while the links to a quorum are down.
-    pub fn observe(&mut self, now: Moment, epoch: Epoch, round_trip: Option<QuorumRoundTrip>) {
+    /// Notes the round trip, which is `None` while its links are down.
+    pub fn observe(&mut self, now: Moment, epoch: Epoch, round_trip: Option<RoundTrip>) {
         if epoch != self.epoch {
             *self = Distance { epoch, accepted: self.accepted, ..Distance::default() };
         }
@@ -50,8 +52,20 @@ impl Distance {
         self.sample_at = now.plus(SAMPLE_INTERVAL);
         self.samples.truncate(SAMPLES - 1);
         self.samples.push_front(round_trip);
-        self.usual.record(now, round_trip.measured, USUAL_MEMORY);
+        self.usual.record(now, round_trip.dependable, USUAL_MEMORY);
         self.known.record(now, round_trip.measured, KNOWN_MEMORY);
+        if self.is_unusual(round_trip.unloaded) {
+            self.long_at = Some(now);
+        }
+    }
+
+    fn is_unusual(&self, round_trip: u64) -> bool {
+        is_long(round_trip, self.usual.get().min(USUAL_MAX))
+    }
+
+    /// Returns whether a sample after `start` has been long, even if that has not lasted yet.
+    pub fn was_long_after(&self, start: Moment) -> bool {
+        self.long_at > Some(start)
     }
 
     /// Returns the longest recent round trip. Other replicas compare theirs with it.
@@ -63,7 +77,7 @@ impl Distance {
     pub fn lasting(&self) -> u64 {
         let shortest = self.samples.iter().map(|sample| sample.unloaded).min().unwrap_or(0);
         let is_lasting = self.samples.len() == SAMPLES;
-        if is_lasting && is_long(shortest, self.usual.get().min(USUAL_MAX)) { shortest } else { 0 }
+        if is_lasting && self.is_unusual(shortest) { shortest } else { 0 }
     }
 
     /// Notes that leadership is being transferred to this replica. Whoever asked for that has accepted its distance.

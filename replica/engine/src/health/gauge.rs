@@ -99,6 +99,11 @@ impl Queue {
         }
     }
 
+    /// Returns the number of the followed item.
+    pub fn item(&self) -> Option<u64> {
+        self.followed.map(|(item, _)| item)
+    }
+
     /// Returns the time for which the followed item has been waiting.
     pub fn wait(&self, now: Moment) -> u64 {
         self.followed.map_or(0, |(_, since)| now.since(since))

@@ -88,7 +88,7 @@ impl fmt::Display for Degradation {
             Bottleneck::Disk => write!(f, "its disk needs {delay} ms for a write"),
             Bottleneck::Execution => write!(f, "executes blocks {delay} ms after their commit"),
             Bottleneck::Process => write!(f, "its process keeps stopping for {delay} ms"),
-            Bottleneck::Link => write!(f, "its round trip to a quorum takes {delay} ms"),
+            Bottleneck::Link => write!(f, "its round trip to a quorum or to the leader takes {delay} ms"),
         }?;
         write!(f, ", compared with {} ms on another voter", self.peer_delay / 1_000)
     }

@@ -1,7 +1,11 @@
 //! Spaces the hand-overs of a degraded leader, so that leadership does not circle when the load itself is the cause.
 //!
-//! A leader that has been quick for a while and then slows down hands over at once. One that has been slow ever since
-//! it took over may do so once. It then waits for a minute, and twice as long after each further time.
+//! After a hand-over, a replica waits a minute before its next one, and twice as long after each further one. Two things
+//! show that leading is not what slows it down, and end the wait:
+//!
+//! - It was already degraded when it took over.
+//! - It has led quickly for a thirtieth of the wait. That time doubles too, because the load may need a while to move to
+//!   a new leader.
 
 use lockstep_consensus::Moment;
 use lockstep_types::planted;
@@ -11,8 +15,10 @@ const RETRY_INTERVAL: u64 = 3_000_000;
 /// The first and the longest wait after a hand-over, in microseconds.
 const WAIT_MIN: u64 = 60_000_000;
 const WAIT_MAX: u64 = 1_800_000_000;
-/// The microseconds for which a leader must be quick to show that leading does not slow it down.
-const QUICK_FOR: u64 = 2_000_000;
+/// The wait, divided by the time for which a leader must be quick to end it.
+const QUICK_DIVISOR: u64 = 30;
+/// The microseconds after the end of a wait from which the next one is the shortest again.
+const FORGOTTEN_AFTER: u64 = 120_000_000;
 
 /// This replica's terms as the leader.
 #[derive(Debug, Default)]
@@ -26,22 +32,23 @@ pub(super) struct Terms {
 #[derive(Clone, Copy, Debug)]
 struct Term {
     since: Moment,
+    began_degraded: bool,
     attempted_at: Option<Moment>,
 }
 
 impl Terms {
-    /// Notes whether this replica leads. Returns true if a term has just ended.
-    pub fn observe(&mut self, now: Moment, leads: bool) -> bool {
+    /// Notes whether this replica leads, and whether it is degraded.
+    pub fn observe(&mut self, now: Moment, leads: bool, is_degraded: bool) {
         if leads {
-            self.current.get_or_insert(Term { since: now, attempted_at: None });
-            return false;
+            self.current.get_or_insert(Term { since: now, began_degraded: is_degraded, attempted_at: None });
+            return;
         }
-        let Some(ended) = self.current.take() else { return false };
-        if ended.attempted_at.is_some() {
-            self.wait = (2 * self.wait).clamp(WAIT_MIN, WAIT_MAX);
+        let Some(ended) = self.current.take() else { return };
+        if ended.attempted_at.is_some() && !ended.began_degraded {
+            let previous = if now.since(self.wait_until) < FORGOTTEN_AFTER { self.wait } else { 0 };
+            self.wait = (2 * previous).clamp(WAIT_MIN, WAIT_MAX);
             self.wait_until = now.plus(self.wait);
         }
-        true
     }
 
     /// Returns the start of the current term.
@@ -49,21 +56,23 @@ impl Terms {
         self.current.map(|term| term.since)
     }
 
-    /// Ends the wait if this leader has been quick. `was_slow_after` tells whether it had a delay after a given time.
-    pub fn note_speed(&mut self, now: Moment, was_slow_after: impl FnOnce(Moment) -> bool) {
-        let start = Moment::from_micros(now.as_micros().saturating_sub(QUICK_FOR));
-        if self.since().is_some_and(|since| since <= start) && !was_slow_after(start) {
-            self.wait = 0;
-            self.wait_until = Moment::default();
-        }
+    /// Returns the time since which this leader must have been quick to end its wait, if it has led for that long.
+    pub fn trial_start(&self, now: Moment) -> Option<Moment> {
+        let start = Moment::from_micros(now.as_micros().checked_sub(self.wait / QUICK_DIVISOR)?);
+        (now < self.wait_until && self.since()? <= start).then_some(start)
     }
 
-    /// Returns whether a hand-over may start now, and if so notes the attempt.
-    pub fn attempt(&mut self, now: Moment) -> bool {
+    pub fn end_wait(&mut self, now: Moment) {
+        self.wait_until = now;
+    }
+
+    /// Returns whether a hand-over may start now, and if so notes the attempt. A leader that `cannot_serve` does not
+    /// wait, because any voter that can is better.
+    pub fn attempt(&mut self, now: Moment, cannot_serve: bool) -> bool {
         let Some(term) = &mut self.current else { return false };
-        let is_waiting = now < self.wait_until && !planted!("hand-overs-unspaced");
+        let must_wait = !cannot_serve && !term.began_degraded && !planted!("hand-overs-unspaced");
         let has_just_attempted = term.attempted_at.is_some_and(|at| now.since(at) < RETRY_INTERVAL);
-        if is_waiting || has_just_attempted {
+        if has_just_attempted || (must_wait && now < self.wait_until) {
             return false;
         }
         term.attempted_at = Some(now);
@@ -77,28 +86,49 @@ mod tests {
 
     const SECOND: u64 = 1_000_000;
 
-    /// Starts a term at `start`, and returns the seconds until the leader hands over.
-    fn lead(terms: &mut Terms, start: u64, quick_seconds: u64) -> u64 {
-        let at = |second: u64| Moment::from_micros((start + second) * SECOND);
-        let mut hands_over = |second: &u64| {
-            terms.observe(at(*second), true);
-            terms.note_speed(at(*second), |_| *second >= quick_seconds);
-            *second >= quick_seconds && terms.attempt(at(*second))
-        };
-        let length = (0..).find(&mut hands_over).expect("the wait ends");
-        terms.observe(at(length), false);
-        length
+    /// Lets a replica lead again right after each hand-over. In each term, it is quick for the given seconds and then
+    /// slow. Returns the seconds until it hands over.
+    fn lengths<const N: usize>(quick_seconds: [u64; N]) -> [u64; N] {
+        let mut terms = Terms::default();
+        let mut now = Moment::from_micros(1_000 * SECOND);
+        quick_seconds.map(|quick| {
+            for second in 0.. {
+                terms.observe(now, true, false);
+                if second < quick && terms.trial_start(now).is_some() {
+                    terms.end_wait(now);
+                }
+                if second >= quick && terms.attempt(now, false) {
+                    terms.observe(now, false, true);
+                    return second;
+                }
+                now = now.plus(SECOND);
+            }
+            unreachable!("the wait ends")
+        })
     }
 
     #[test]
-    fn wait_doubles_until_a_term_begins_well() {
-        let mut terms = Terms::default();
-        let mut now = 10;
-        let lengths = [0, 0, 0, 3, 0].map(|quick_seconds| {
-            let length = lead(&mut terms, now, quick_seconds);
-            now += length;
-            length
-        });
-        assert_eq!(lengths, [0, 60, 120, 3, 60]);
+    fn wait_doubles_while_every_term_is_slow() {
+        assert_eq!(lengths([0; 4]), [0, 60, 120, 240]);
+    }
+
+    #[test]
+    fn load_that_follows_the_leader_after_a_while_stops_moving_it() {
+        assert_eq!(lengths([6; 5]), [6, 6, 6, 240, 480]);
+    }
+
+    #[test]
+    fn long_quick_term_resets_the_wait() {
+        assert_eq!(lengths([0, 0, 200, 0]), [0, 60, 200, 60]);
+    }
+
+    #[test]
+    fn leader_that_cannot_serve_or_began_degraded_does_not_wait() {
+        let now = Moment::from_micros(SECOND);
+        for (began_degraded, cannot_serve) in [(false, false), (true, false), (false, true)] {
+            let mut terms = Terms { wait: WAIT_MIN, wait_until: now.plus(WAIT_MIN), current: None };
+            terms.observe(now, true, began_degraded);
+            assert_eq!(terms.attempt(now, cannot_serve), began_degraded || cannot_serve);
+        }
     }
 }

@@ -49,12 +49,14 @@ const TEST_BYTES: usize = 1 << 20;
 /// The microseconds for which a byte of data in transit may delay a probe. That is the rate of 4 Mbit/s.
 const QUEUEING_PER_BYTE: u64 = 2;
 
-/// The round trip within which a quorum answers, in microseconds.
+/// The round trip within which a peer or a quorum answers, in microseconds.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct QuorumRoundTrip {
+pub(crate) struct RoundTrip {
     pub measured: u64,
     /// The part of it that this replica's own data cannot explain. Any leader would fill the queues of a slow network.
     pub unloaded: u64,
+    /// What it would be without the nearest f voters. In the Byzantine model, those could delay their answers at will.
+    pub dependable: u64,
 }
 
 /// The current measurements of the link to a peer, in microseconds.
@@ -72,6 +74,17 @@ pub struct LinkStatus {
 struct Link {
     meter: Meter,
     router: Router,
+}
+
+impl Link {
+    fn round_trip(&self, now: Moment) -> Option<RoundTrip> {
+        if !self.meter.is_live(now) || !self.meter.is_measured() {
+            return None;
+        }
+        let measured = self.meter.distance();
+        let queueing = self.meter.lag() + QUEUEING_PER_BYTE * self.router.bytes_in_transit();
+        Some(RoundTrip { measured, unloaded: measured.saturating_sub(queueing), dependable: measured })
+    }
 }
 
 /// The links to the peers that have an express lane. A peer of an earlier release has none.
@@ -115,21 +128,22 @@ impl Links {
     }
 
     /// Returns the round trip to a quorum of the voters, unless too few links are measured.
-    pub fn quorum_round_trip(&self, now: Moment, config: &Configuration) -> Option<QuorumRoundTrip> {
-        let mut measured = Vec::new();
-        let mut unloaded = Vec::new();
-        for (peer, Link { meter, router }) in &self.links {
-            if config.voter(*peer).is_some() && meter.is_live(now) && meter.is_measured() {
-                let queueing = meter.lag() + QUEUEING_PER_BYTE * router.bytes_in_transit();
-                measured.push(meter.distance());
-                unloaded.push(meter.distance().saturating_sub(queueing));
-            }
-        }
+    pub fn quorum_round_trip(&self, now: Moment, config: &Configuration) -> Option<RoundTrip> {
+        let to_voters = self.links.iter().filter(|(peer, _)| config.voter(**peer).is_some());
+        let round_trips: Vec<RoundTrip> = to_voters.filter_map(|(_, link)| link.round_trip(now)).collect();
+        let mut measured: Vec<u64> = round_trips.iter().map(|round_trip| round_trip.measured).collect();
+        let mut unloaded: Vec<u64> = round_trips.iter().map(|round_trip| round_trip.unloaded).collect();
         measured.sort_unstable();
         unloaded.sort_unstable();
         // This replica is one of the quorum.
         let farthest = config.quorum().checked_sub(2)?;
-        Some(QuorumRoundTrip { measured: *measured.get(farthest)?, unloaded: *unloaded.get(farthest)? })
+        let dependable = *measured.get(farthest + config.liars_max()).or(measured.last())?;
+        Some(RoundTrip { measured: *measured.get(farthest)?, unloaded: *unloaded.get(farthest)?, dependable })
+    }
+
+    /// Returns the round trip to one peer, unless its link is not measured.
+    pub fn round_trip_to(&self, now: Moment, peer: Slot) -> Option<RoundTrip> {
+        self.links.get(&peer)?.round_trip(now)
     }
 
     /// Returns the other voters whose links work, with their reports.
@@ -148,6 +162,11 @@ impl Links {
     pub fn open(&mut self, now: Moment, peer: Slot) {
         self.links.entry(peer).or_default();
         self.probe_at = self.probe_at.min(now.plus(PROBE_INTERVAL));
+    }
+
+    /// Forgets the link to a peer that has gone back to a release without probes.
+    pub fn close(&mut self, peer: Slot) {
+        self.links.remove(&peer);
     }
 
     pub fn on_disconnected(&mut self, peer: Slot) {

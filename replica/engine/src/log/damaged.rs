@@ -14,7 +14,9 @@ use std::sync::Arc;
 
 use lockstep_consensus::Recovered;
 use lockstep_types::codec::Reader;
-use lockstep_types::{Block, BlockHeader, BlockRef, DecodeError, Digest, FaultModel, Genesis, Height, ReplicaId};
+use lockstep_types::{
+    Block, BlockHeader, BlockRef, DecodeError, Digest, FaultModel, Genesis, Height, ReplicaId, planted,
+};
 use lockstep_wal::{Disk, Gap, Location, Loss, Options, RecoveredRecord, Wal, segment_file};
 
 use super::base::Candidate;
@@ -248,7 +250,7 @@ impl<D: Disk> DamagedLog<D> {
         // What follows a gap may be users' data, so only blocks with a known hash are used, or those before any gap.
         let before_first_loss = self.found.before_losses.first().copied().flatten();
         let recorded_head = self.wal.metadata.head.unwrap_or(BlockRef::GENESIS);
-        if goal <= recorded_head {
+        if goal <= recorded_head || planted!("repaired-head-unrecorded") {
             return self.longest_chain(bases, goal, before_first_loss, &mut may_be_base);
         }
 

@@ -133,6 +133,39 @@ fn leader_stays_behind_a_slow_link_only_if_an_admin_has_put_it_there() {
 }
 
 #[test]
+fn accepted_distance_hides_no_other_fault() {
+    let (mut group, distant) = start();
+    group.shape([distant], 400, FAST);
+    group.run_for_ms(35_000);
+    let near = group.leader().expect("there is a leader");
+    group.deliver(near, Event::HandOver(Some(slot(distant))));
+    group.run_for_ms(5_000);
+    assert_eq!(group.leader(), Some(distant));
+
+    group.pause_task(distant, true);
+    load(&mut group, near, 6);
+    assert!(group.leader().is_some_and(|leader| leader != distant));
+    assert_eq!(bottleneck(&group, distant), Some(Bottleneck::Execution));
+}
+
+#[test]
+fn leader_that_hangs_after_a_block_that_was_slow_everywhere_hands_over() {
+    let (mut group, leader) = start();
+    let follower = group.follower();
+    (1..=3).for_each(|number| group.pause_task(number, true));
+    group.send(leader, write(10));
+    group.run_for_ms(9_000);
+    (1..=3).for_each(|number| group.pause_task(number, false));
+    group.run_for_ms(1_000);
+    assert_eq!(group.leader(), Some(leader));
+
+    group.pause_task(leader, true);
+    group.send(follower, write(10));
+    group.run_for_ms(5_000);
+    assert!(group.leader().is_some_and(|next| next != leader));
+}
+
+#[test]
 fn leader_that_fills_the_queues_of_a_slow_network_stays() {
     for (mbit, bytes) in [(10, 2_000), (10, 400_000)] {
         let mut group = Group::stopped(3, EngineOptions::default());

@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
-use lockstep_engine::log::copies::BlockId;
+use lockstep_engine::log::copies::{BlockCopy, BlockId};
 use lockstep_engine::salvage::{Caveat, Salvage};
 use lockstep_engine::snapshot_files::manifest::{chunk_digest, is_manifest};
 use lockstep_engine::{EngineOptions, Operation};
@@ -311,10 +311,18 @@ fn chunks_outlive_their_lost_manifests() {
         (0..500).for_each(|_| group.turn());
         group.down(1);
     }
-    assert_eq!(chunks(&group), before);
+    assert_eq!(chunks(&group), before, "chunks were swept");
 
     (1..=2).for_each(|replica| group.up(replica));
     assert_whole(&mut group, &[1, 2]);
+}
+
+#[cfg(planted)]
+#[test]
+#[should_panic(expected = "chunks were swept")]
+fn planted_sweep_of_a_lost_manifests_chunks_is_seen() {
+    assert!(lockstep_types::planted::plant("chunks-of-lost-manifest-swept"));
+    chunks_outlive_their_lost_manifests();
 }
 
 #[test]
@@ -378,4 +386,25 @@ fn recovery_combines_the_directories() {
         let state = salvage.replay(Arc::clone(&group.hosts[&slot(1)].machine), None).unwrap();
         assert_eq!(state.digest(), before.digest);
     }
+}
+
+#[test]
+fn recovery_passes_over_a_lender_with_a_false_certificate() {
+    let mut group = Group::byzantine(options());
+    let mut session = group.open_session(1, ADMIN);
+    group.signed(1, ADMIN, session.next(KvRequest::Put { key: "k".into(), value: key(0).into() })).unwrap();
+    group.run_for_ms(50);
+    let head = group.status(1).head;
+    let now = group.now;
+    let engine = &mut group.hosts.get_mut(&slot(1)).unwrap().up.as_mut().unwrap().engine;
+    let mut last = engine.certified_blocks(now, head.prev()).unwrap().remove(0);
+    last.certificate.ballot.round += 1;
+    (1..=4).for_each(|replica| group.down(replica));
+    (1..=2).for_each(|replica| damage_block(&group, replica, 0));
+    let open = |replica: u32| Arc::new(FileDisk::open(group.folder(replica)).unwrap());
+    BlockCopy { block: last.block, certificate: Some(last.certificate) }.store(&*open(2)).unwrap();
+
+    let salvages = Salvage::open_all(vec![open(1), open(2), open(3)]);
+    assert_eq!(salvages[0].as_ref().map(|salvage| salvage.head().height), Ok(head));
+    assert!(salvages[1].as_ref().err().unwrap().to_string().contains("is invalid"));
 }

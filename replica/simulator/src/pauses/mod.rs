@@ -24,7 +24,7 @@ mod replicas;
 mod requests;
 mod script;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use lockstep_engine::Event as EngineEvent;
@@ -69,6 +69,8 @@ pub(crate) struct World {
     hosts: Vec<Host>,
     /// The links that lose all messages, as sender and receiver.
     cut: BTreeSet<(usize, usize)>,
+    /// The links that delay all messages, in the same way.
+    delayed: BTreeMap<(usize, usize), Micros>,
     checker: Checker,
     /// The newest block that any replica has applied.
     last_block: Option<BlockRef>,
@@ -110,6 +112,7 @@ impl World {
             admin,
             hosts,
             cut: BTreeSet::new(),
+            delayed: BTreeMap::new(),
             checker: Checker::default(),
             last_block: None,
             requests: 0,

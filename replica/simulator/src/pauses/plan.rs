@@ -24,7 +24,7 @@ pub(super) enum Case {
     Degraded(Fault, Role),
     /// All followers execute at a third of the leader's speed under full load. The leader is then killed.
     SlowFollowers,
-    /// Each leader is frozen until another one has taken over.
+    /// Each leader is frozen for a while longer than a failover may take.
     RepeatedFreezes,
     /// Whichever replica leads is stopped for most of the time, so a hand-over does not help.
     OverloadedLeaders,
@@ -54,6 +54,8 @@ pub(super) enum Fault {
     ShortFreezes(Micros),
     /// Messages take this much longer.
     SlowLink(Micros, Direction),
+    /// Messages to the first leader take this much longer.
+    SlowLinkToLeader(Micros),
     /// Messages to or from all peers are lost.
     OneWayLinks(Direction),
     /// Messages to or from one peer are lost. That is the leader, unless the degraded replica leads.
@@ -95,7 +97,7 @@ impl Plan {
             (FaultModel::Crash, 5),
             (FaultModel::Byzantine, 4),
         ]);
-        let case = match random.below(22) {
+        let case = match random.below(23) {
             0 if model == FaultModel::Crash => Case::SlowFollowers,
             0 => Case::TwoCutLinks,
             1 => Case::RepeatedFreezes,
@@ -103,6 +105,10 @@ impl Plan {
             3 => Case::Distant(random.pick(&[60, 300, 600]) * MILLISECOND),
             4 => Case::LeaderInDistantSite(random.pick(&[70, 150, 300]) * MILLISECOND),
             5 => Case::SlowBlocks(random.pick(&[120, 700]) * MILLISECOND),
+            6 if model == FaultModel::Crash => {
+                let delay = random.pick(&[800, 1_500, 5_000]) * MILLISECOND;
+                Case::Degraded(Fault::SlowLinkToLeader(delay), Role::Follower)
+            }
             _ => {
                 let fault = Fault::draw(random);
                 // Without the leader, the degraded replica may be part of every quorum.
@@ -142,7 +148,7 @@ impl Fault {
     /// Returns the time after which latency must be normal again.
     pub fn recovery_time(self) -> Micros {
         match self {
-            Fault::SlowLink(..) => 15 * SECOND,
+            Fault::SlowLink(..) | Fault::SlowLinkToLeader(_) => 15 * SECOND,
             _ => 5 * SECOND,
         }
     }
@@ -152,9 +158,19 @@ impl Fault {
         matches!(self, Fault::SlowExecution(_) | Fault::HungExecution | Fault::LongReplay)
     }
 
+    /// Returns whether the replica can delay the election after its leader has restarted and nominated it.
+    pub fn may_delay_nomination(self) -> bool {
+        // It passes a nomination on only if it cannot serve, and needs its disk and its links for that.
+        !self.rules_out_leading() || matches!(self, Fault::SlowDisk(_) | Fault::SlowLink(..))
+    }
+
     /// Returns whether the replica could not answer a request within a second if it led.
     pub fn rules_out_leading(self) -> bool {
-        matches!(self, Fault::HungExecution | Fault::LongReplay | Fault::HungDisk | Fault::Freeze)
+        match self {
+            Fault::HungExecution | Fault::LongReplay | Fault::HungDisk | Fault::Freeze => true,
+            Fault::SlowDisk(delay) | Fault::SlowExecution(delay) | Fault::SlowLink(delay, _) => delay > SECOND,
+            Fault::ShortFreezes(_) | Fault::SlowLinkToLeader(_) | Fault::OneWayLinks(_) | Fault::OneWayLink(_) => false,
+        }
     }
 }
 

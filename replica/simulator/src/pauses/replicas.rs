@@ -163,6 +163,7 @@ impl World {
     pub(super) fn kill(&mut self, host: usize) {
         self.trace.line(self.now, format_args!("{} is killed", slot(host)));
         self.hosts[host].running = None;
+        self.checker.release(slot(host));
         self.hosts[host].process += 1;
         for peer in (0..self.hosts.len()).filter(|peer| *peer != host) {
             self.transmit(host, peer, EngineEvent::PeerDisconnected(slot(host)));
@@ -291,6 +292,7 @@ impl World {
         let sender = &self.hosts[from];
         let receiver = &self.hosts[to];
         let fault_delay = sender.link_delay(Direction::Outgoing) + receiver.link_delay(Direction::Incoming);
+        let fault_delay = fault_delay + self.delayed.get(&(from, to)).unwrap_or(&0);
         let distance = sender.round_trip.max(receiver.round_trip) / 2;
         let arrival = self.now + self.random.between(100, 500) + distance + fault_delay;
         let arrival = arrival.max(sender.arrivals[to]);

@@ -18,6 +18,10 @@ const OBSERVATION: Micros = 5 * SECOND;
 const FAILOVER: Micros = 2 * SECOND;
 /// The longest failover after a freeze.
 const FREEZE_FAILOVER: Micros = 700 * MILLISECOND;
+/// The length of a freeze. Requests after the failover must succeed while it lasts.
+const FREEZE: Micros = FREEZE_FAILOVER + 500 * MILLISECOND;
+/// The longest time without any success while all followers, or whichever replica leads, are slow.
+const SLOW_SILENCE: Micros = 3 * SECOND;
 /// The number of leaders that [`Case::RepeatedFreezes`] freezes.
 const FREEZES: u32 = 8;
 /// The duration of the cases that have no single degraded replica.
@@ -98,13 +102,15 @@ impl World {
                 self.hosts.iter_mut().for_each(|host| host.slow_block_time = 3 * LEADER_BLOCK_TIME);
                 self.hosts[leader].slow_block_time = LEADER_BLOCK_TIME;
                 self.excuse(LONG_CASE, 0);
+                self.checker.limit_silence(self.now, SLOW_SILENCE);
                 self.after(LONG_CASE, Event::Step(Step::LeaderLeaves(Departure::Kill)));
             }
             Case::RepeatedFreezes => self.freeze_leader(FREEZES - 1)?,
             Case::OverloadedLeaders => {
-                // Each voter may find out once that it does no better.
-                self.checker.excuse(FOREVER, self.hosts.len());
-                self.ends_at = self.now + LONG_CASE;
+                // Each voter may find out that it does no better, and once more a minute later.
+                self.checker.excuse(FOREVER, 2 * self.hosts.len());
+                self.checker.limit_silence(self.now, SLOW_SILENCE);
+                self.ends_at = self.now + 3 * LONG_CASE;
                 self.take_step(Step::OverloadLeader)?;
             }
             Case::TwoCutLinks => {
@@ -142,11 +148,13 @@ impl World {
         self.counters.add(kind);
         self.trace.line(self.now, format_args!("{} has the fault {fault:?}", slot(host)));
         self.hosts[host].fault = Some(fault);
+        self.checker.release(slot(host));
         match fault {
             Fault::Freeze => self.hosts[host].frozen_until = FOREVER,
             Fault::OneWayLinks(direction) => (0..voters).for_each(|peer| self.cut_link(host, peer, direction)),
             Fault::OneWayLink(direction) if host == leader => self.cut_link(host, successor, direction),
             Fault::OneWayLink(direction) => self.cut_link(host, leader, direction),
+            Fault::SlowLinkToLeader(delay) => _ = self.delayed.insert((host, leader), delay),
             Fault::LongReplay => self.restart(host),
             _ => {}
         }
@@ -194,8 +202,7 @@ impl World {
             Case::Degraded(fault, Role::NextLeader(_, delay)) if delay < fault.recovery_time() => {
                 self.excuse(fault.recovery_time(), 2);
             }
-            // Without the leader, the others may need the degraded replica's vote to elect anyone.
-            Case::Degraded(fault, _) if departure == Departure::Restart && !fault.rules_out_leading() => {
+            Case::Degraded(fault, _) if departure == Departure::Restart && fault.may_delay_nomination() => {
                 self.excuse(fault.recovery_time(), 2);
             }
             Case::Degraded(fault, _) => {
@@ -221,10 +228,11 @@ impl World {
     fn freeze_leader(&mut self, remaining: u32) -> Result<(), Violation> {
         let leader = self.leader()?;
         self.counters.add(Kind::Pause);
-        self.hosts[leader].frozen_until = self.now + FREEZE_FAILOVER;
+        self.checker.release(slot(leader));
+        self.hosts[leader].frozen_until = self.now + FREEZE;
         self.excuse(FREEZE_FAILOVER, 1);
         if let Some(remaining) = remaining.checked_sub(1) {
-            self.after(FREEZE_FAILOVER + 400 * MILLISECOND, Event::Step(Step::FreezeLeader(remaining)));
+            self.after(FREEZE + 200 * MILLISECOND, Event::Step(Step::FreezeLeader(remaining)));
         }
         Ok(())
     }
@@ -241,7 +249,7 @@ impl World {
                 Some(Fault::SlowDisk(_) | Fault::HungDisk) => Some(Bottleneck::Disk),
                 Some(Fault::SlowExecution(_) | Fault::HungExecution) => Some(Bottleneck::Execution),
                 Some(Fault::ShortFreezes(_)) => Some(Bottleneck::Process),
-                Some(Fault::SlowLink(..)) => Some(Bottleneck::Link),
+                Some(Fault::SlowLink(..) | Fault::SlowLinkToLeader(_)) => Some(Bottleneck::Link),
                 Some(Fault::LongReplay | Fault::OneWayLinks(_)) => {
                     require!(status.not_ready.is_some(), PROPERTY, "{} is ready", slot(index));
                     continue;

@@ -42,6 +42,7 @@ enum Fault {
     ShortFreezes,
     SlowExecution,
     SlowLink,
+    OneWayLinks,
 }
 
 impl Fault {
@@ -50,6 +51,7 @@ impl Fault {
             Fault::ShortFreezes => "is stopped for 0.45 s of every 0.5 s",
             Fault::SlowExecution => "executes on a busy core at the lowest priority",
             Fault::SlowLink => "sends with a delay of 0.4 s",
+            Fault::OneWayLinks => "receives, but nothing that it sends arrives",
         }
     }
 
@@ -79,7 +81,7 @@ pub(crate) fn measure(program: &Path, folder: &Path, interrupted: &AtomicBool) -
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(io)?;
     let rig = Rig { program, folder, runtime, interrupted };
     let mut rows = vec![rig.fail_over_after_slow_followers()?];
-    for fault in [Fault::ShortFreezes, Fault::SlowExecution, Fault::SlowLink] {
+    for fault in [Fault::ShortFreezes, Fault::SlowExecution, Fault::SlowLink, Fault::OneWayLinks] {
         for hits_leader in [true, false] {
             rows.push(rig.degrade(fault, hits_leader)?);
         }
@@ -121,9 +123,10 @@ impl Rig<'_> {
                     let _busy_loop = faults::starve_execution(process, self.folder)?;
                     observe()
                 }
-                Fault::SlowLink => {
+                Fault::SlowLink | Fault::OneWayLinks => {
                     let index = system.clients().position(|client| client == degraded).expect("it is a member");
-                    relays.delay(index, LINK_DELAY);
+                    let delay = if fault == Fault::SlowLink { LINK_DELAY } else { 2 * duration };
+                    relays.delay(index, delay);
                     observe()
                 }
             };
