@@ -161,7 +161,7 @@ struct Cli {
     seconds: f64,
 
     /// Measure only rows with this prefix, such as "put 1024 /lockstep", and print no tables. With --cometbft,
-    /// a prefix is "1024 in flight, Lockstep" or "failover", for example
+    /// a prefix is "1024 in flight, Lockstep" or "failover", for example. With --degraded, it selects cases
     #[arg(long, value_name = "TEXT", conflicts_with = "report")]
     only: Option<String>,
 
@@ -228,8 +228,9 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
             let mut text = found.text(&[machine_of(folder.path()), versions(&[&cli.replica])]);
             if cli.degraded {
                 // The outages above took long to measure, so they are shown even if a case fails.
-                let table =
-                    degraded::measure(&cli.replica, folder.path(), &interrupted).inspect_err(|_| print!("{text}"))?;
+                let only = cli.only.as_deref().unwrap_or_default();
+                let table = degraded::measure(&cli.replica, folder.path(), only, &interrupted);
+                let table = table.inspect_err(|_| print!("{text}"))?;
                 text = format!("{text}\n{table}");
             }
             (Part::FailOver, text)

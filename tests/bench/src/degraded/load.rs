@@ -36,6 +36,12 @@ pub(super) struct Write {
     latency: Option<Duration>,
 }
 
+impl Write {
+    fn is_slow(&self, normal: Duration) -> bool {
+        self.latency.is_none_or(|latency| latency > normal)
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct Writer {
     client: KvClient<Channel>,
@@ -113,8 +119,19 @@ pub(super) fn median(writes: &[Write]) -> Duration {
 
 /// Returns the end of the last write that has failed or has taken longer than `normal`, or zero if there is none.
 pub(super) fn end_of_last_slow(writes: &[Write], normal: Duration) -> Duration {
-    let is_slow = |write: &&Write| write.latency.is_none_or(|latency| latency > normal);
-    writes.iter().rfind(is_slow).map_or(Duration::ZERO, |write| write.ended)
+    writes.iter().rfind(|write| write.is_slow(normal)).map_or(Duration::ZERO, |write| write.ended)
+}
+
+/// Lists the last of those writes.
+pub(super) fn describe_slow(writes: &[Write], normal: Duration) -> String {
+    const LISTED: usize = 12;
+    let slow: Vec<&Write> = writes.iter().filter(|write| write.is_slow(normal)).collect();
+    let describe = |write: &&Write| match write.latency {
+        Some(latency) => format!("{} ms at {:.1} s", latency.as_millis(), write.ended.as_secs_f64()),
+        None => format!("failed at {:.1} s", write.ended.as_secs_f64()),
+    };
+    let last: Vec<String> = slow[slow.len().saturating_sub(LISTED)..].iter().map(describe).collect();
+    format!("{} of {}; {}", slow.len(), writes.len(), last.join(", "))
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ const LINK_DELAY: Duration = Duration::from_millis(400);
 /// The time for which the followers are slow, and the goal for the failover after it.
 const SLOW_FOLLOWERS: Duration = Duration::from_secs(30);
 const FAILOVER_GOAL: Duration = Duration::from_secs(2);
+const SLOW_FOLLOWERS_CASE: &str = "the leader is killed after 30 s with followers at a third of its speed";
 /// The niceness that gives a thread a third of the time of one with the default.
 const NICE_FOR_A_THIRD: u8 = 5;
 
@@ -76,14 +77,25 @@ struct Rig<'a> {
     interrupted: &'a AtomicBool,
 }
 
-/// Runs all cases, and returns the Markdown table of their results.
-pub(crate) fn measure(program: &Path, folder: &Path, interrupted: &AtomicBool) -> Result<String, BenchError> {
+/// Runs the cases whose descriptions start with `only`, and returns the Markdown table of their results.
+pub(crate) fn measure(
+    program: &Path,
+    folder: &Path,
+    only: &str,
+    interrupted: &AtomicBool,
+) -> Result<String, BenchError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(io)?;
     let rig = Rig { program, folder, runtime, interrupted };
-    let mut rows = vec![rig.fail_over_after_slow_followers()?];
+    let mut rows = Vec::new();
+    if SLOW_FOLLOWERS_CASE.starts_with(only) {
+        rows.push(rig.fail_over_after_slow_followers()?);
+    }
     for fault in [Fault::ShortFreezes, Fault::SlowExecution, Fault::SlowLink, Fault::OneWayLinks] {
-        for hits_leader in [true, false] {
-            rows.push(rig.degrade(fault, hits_leader)?);
+        for (victim, hits_leader) in [("the leader", true), ("a follower", false)] {
+            let case = format!("{victim} {}", fault.description());
+            if case.starts_with(only) {
+                rows.push(rig.degrade(case, fault, hits_leader)?);
+            }
         }
     }
     Ok(table(&rows))
@@ -103,8 +115,7 @@ impl Rig<'_> {
         case(&mut system, &relays)
     }
 
-    fn degrade(&self, fault: Fault, hits_leader: bool) -> Result<Row, BenchError> {
-        let case = format!("{} {}", if hits_leader { "the leader" } else { "a follower" }, fault.description());
+    fn degrade(&self, case: String, fault: Fault, hits_leader: bool) -> Result<Row, BenchError> {
         eprintln!("{case}");
         let time = self.with_service(|system, relays| {
             let leader = system.leader(self.interrupted)?;
@@ -131,6 +142,7 @@ impl Rig<'_> {
                 }
             };
             system.check(self.interrupted)?;
+            eprintln!("  slow writes: {}", load::describe_slow(&writes, normal));
             // Writes that are still slow near the end have not returned to normal.
             Ok(Some(load::end_of_last_slow(&writes, normal)).filter(|time| *time < duration - OBSERVATION / 4))
         })?;
@@ -138,7 +150,7 @@ impl Rig<'_> {
     }
 
     fn fail_over_after_slow_followers(&self) -> Result<Row, BenchError> {
-        let case = "the leader is killed after 30 s with followers at a third of its speed".to_owned();
+        let case = SLOW_FOLLOWERS_CASE.to_owned();
         eprintln!("{case}");
         let time = self.with_service(|system, _| {
             let leader = system.leader(self.interrupted)?;
