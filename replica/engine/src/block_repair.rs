@@ -46,8 +46,8 @@ pub(crate) struct BlockRepair {
     pub search: Search,
     /// Whether a job is looking for the lost blocks of a damaged segment.
     pub is_examining: bool,
-    /// The block that separates the detached blocks from the chain.
-    missing: Option<BlockId>,
+    /// The blocks that separate the detached ones from the chain, highest first. Only the first is certain to be needed.
+    missing: Vec<BlockId>,
     /// The block that the replica cannot go on without and no peer has supplied, and when to try a snapshot instead.
     snapshot_due: Option<(BlockId, Moment)>,
     /// The blocks of the chain that cannot be read.
@@ -57,10 +57,12 @@ pub(crate) struct BlockRepair {
 
 // Fetching.
 impl BlockRepair {
-    /// Sets the highest block that the chain lacks.
-    #[inline]
-    pub fn set_missing(&mut self, missing: Option<BlockId>) {
-        if std::mem::replace(&mut self.missing, missing) != missing {
+    /// Sets the blocks that the chain lacks, highest first.
+    pub fn set_missing(&mut self, missing: impl IntoIterator<Item = BlockId>) {
+        // With no more than these, the first never waits for its turn behind the others.
+        let missing: Vec<BlockId> = missing.into_iter().take(IN_FLIGHT).collect();
+        if missing != self.missing {
+            self.missing = missing;
             self.search.wake();
         }
     }
@@ -100,7 +102,7 @@ impl BlockRepair {
     /// Returns the lost block that keeps the replica from voting, or else from executing.
     fn awaited(&self, applied: Height) -> Option<BlockId> {
         let next_to_execute = || self.unreadable.iter().copied().find(|block| block.height == applied.next());
-        self.missing.or_else(next_to_execute)
+        self.missing.first().copied().or_else(next_to_execute)
     }
 
     /// Returns the height of the awaited block, if no peer has supplied it and it is time to try a snapshot instead.

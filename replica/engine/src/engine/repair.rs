@@ -53,7 +53,10 @@ impl<D: Disk> Engine<D> {
         }
         loop {
             match self.log.repair_step(self.model.chain(), self.model.committed().height) {
-                Some(RepairStep::Fetch(block)) => return self.block_repair.set_missing(Some(block)),
+                Some(RepairStep::Fetch(block)) => {
+                    let further = self.log.gaps_below(block, self.model.chain());
+                    return self.block_repair.set_missing([block].into_iter().chain(further));
+                }
                 Some(RepairStep::Restore) => self.restore_detached(now),
                 None => return self.block_repair.set_missing(None),
             }

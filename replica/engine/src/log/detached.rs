@@ -13,8 +13,10 @@
 //! The walk from 7 stops at 5, whose hash is in the header of 6. Once a peer has supplied 5, the walk continues to 3.
 //! With that block it reaches the chain, and blocks 3 to 7 are restored together. Until then, peers can fetch 4, 6
 //! and 7 from this replica.
+//!
+//! The header of 4 already names 3. That block is probably on the way, so it is fetched beside 5 to save a round trip.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_consensus::Chain;
 use lockstep_types::{BlockHeader, BlockRef, Digest, Height};
@@ -52,6 +54,8 @@ pub enum RepairStep {
 #[derive(Debug, Default)]
 pub(super) struct Detached {
     blocks: BTreeMap<Digest, Stored>,
+    /// The parents of those blocks that are not among them.
+    absent_parents: BTreeSet<BlockId>,
     /// The head to restore, and the ancestor at which the walk from it has stopped.
     goal: Option<(BlockRef, BlockId)>,
     /// That head, also after the walk has been given up.
@@ -71,6 +75,15 @@ impl Detached {
     /// Adds a block. One that is already here keeps its earlier records.
     pub fn insert(&mut self, hash: Digest, stored: Stored) {
         self.blocks.entry(hash).or_insert(stored);
+        self.absent_parents.remove(&BlockId { height: stored.header.height, hash });
+        let absent_parent = parent_of(&stored.header).filter(|parent| self.get(*parent).is_none());
+        self.absent_parents.extend(absent_parent);
+    }
+
+    /// Returns the blocks below `block` at which the walk will probably stop next, highest first.
+    pub fn gaps_below(&self, block: BlockId, chain: &Chain) -> impl Iterator<Item = BlockId> {
+        let lower = self.absent_parents.range(..block).rev().copied();
+        lower.filter(|parent| parent.is_detached_from(chain))
     }
 
     /// Forgets a block that has turned out to be unreadable, so that the walk finds it missing.

@@ -69,6 +69,11 @@ impl<D: Disk> Log<D> {
         self.detached.next_step(chain, committed)
     }
 
+    /// Returns further blocks that the chain probably lacks, below the one of a [`RepairStep::Fetch`].
+    pub(crate) fn gaps_below(&self, block: BlockId, chain: &Chain) -> impl Iterator<Item = BlockId> {
+        self.detached.gaps_below(block, chain)
+    }
+
     /// Puts the detached blocks back into the log, and returns them for consensus, with the certificate of the last.
     /// The last step must have been [`RepairStep::Restore`].
     ///
