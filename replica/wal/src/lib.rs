@@ -164,7 +164,7 @@ pub use reader::{Reader, read_record};
 pub use recover::{Replay, read, read_damaged};
 pub use scrub::SegmentCheck;
 pub use spares::Allocator;
-pub use truncate::{log_exists, remove_quarantined, truncate_at};
+pub use truncate::{exchange_quarantined, first_quarantined, log_exists, remove_quarantined, truncate_at};
 pub use wal::{Compaction, Prepared, Wal};
 pub use writer::{CompactionStats, Writer};
 

@@ -105,6 +105,40 @@ pub fn remove_quarantined<D: Disk>(disk: &D) -> io::Result<bool> {
     Ok(!quarantined.is_empty())
 }
 
+/// Returns the number of the lowest quarantined segment, if there is one.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn first_quarantined<D: Disk>(disk: &D) -> io::Result<Option<u64>> {
+    let files = disk.list()?;
+    let quarantined = files.iter().filter_map(|file| file.strip_prefix(QUARANTINE_PREFIX));
+    Ok(quarantined.filter_map(segment_number).min())
+}
+
+/// Exchanges the segments from `first` on with the quarantined ones, which brings back the log from before its
+/// truncation. A second call undoes that. A crash in between leaves no usable log, so the disk must be a scratch copy.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn exchange_quarantined<D: Disk>(disk: &D, first: u64) -> io::Result<()> {
+    let files = disk.list()?;
+    let current: Vec<String> =
+        segments(&files).into_iter().filter(|number| *number >= first).map(segment_name).collect();
+    let waiting_name = |name: &str| format!("exchanged-{name}");
+    for name in &current {
+        disk.rename(name, &waiting_name(name))?;
+    }
+    for file in &files {
+        if let Some(name) = file.strip_prefix(QUARANTINE_PREFIX).filter(|name| segment_number(name).is_some()) {
+            disk.rename(file, name)?;
+        }
+    }
+    for name in &current {
+        disk.rename(&waiting_name(name), &quarantine_name(name))?;
+    }
+    Ok(())
+}
+
 /// Creates a segment file. If the disk is full, removes the quarantined files, which are not needed for progress, and
 /// tries once more.
 pub(crate) fn allocate<D: Disk>(disk: &D, name: &str, len: u64) -> Result<(), IoFailure> {

@@ -1,10 +1,11 @@
 //! One data directory with all that is intact in it, before any other directory adds to that.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 
-use lockstep_types::{Genesis, ReplicaId, SnapshotRef};
-use lockstep_wal::{Disk, OpenError, log_exists, truncate_at};
+use lockstep_types::{BlockRef, Genesis, ReplicaId, SnapshotRef};
+use lockstep_wal::{Disk, OpenError, exchange_quarantined, first_quarantined, log_exists, truncate_at};
 
 use super::{Caveat, SalvageError};
 use crate::fence::Fence;
@@ -49,14 +50,23 @@ impl<D: Disk> Volume<D> {
 
         let manifests = read_all_manifests(&*disk, genesis.service).map_err(SalvageError::of)?;
         let agreed = agreed::load(&*disk).unwrap_or_default();
-        let (log, lost_end) = open_log(&disk, &genesis, identity.replica).map_err(SalvageError::of)?;
+        let target = target.ok().flatten();
+        let (mut log, mut lost_end) = open_log(&disk, &genesis, identity.replica).map_err(SalvageError::of)?;
+        let former_head = log.goal(target.as_ref()).map_err(SalvageError::of)?;
+        if former_head > log.goal(None).map_err(SalvageError::of)?
+            && let Some(former) =
+                open_former_log(&disk, &genesis, identity.replica, former_head).map_err(SalvageError::of)?
+        {
+            log = former;
+            lost_end = None;
+        }
         Ok(Volume {
             disk,
             replica: identity.replica,
             genesis,
             caveats,
             fence,
-            target: target.ok().flatten(),
+            target,
             manifests,
             agreed,
             log,
@@ -86,4 +96,22 @@ fn open_log<D: Disk>(
         lost_end.get_or_insert(SalvageError::of(error));
         truncate_at(&**disk, &id, at.0, at.1).map_err(OpenError::from)?;
     }
+}
+
+/// Opens the log from before a truncation, if the quarantined segments still lead to its `head`. Releases before 0.1.4
+/// truncated a log at its first damage, so those segments can hold most of the blocks.
+fn open_former_log<D: Disk>(
+    disk: &Arc<D>,
+    genesis: &Genesis,
+    replica: ReplicaId,
+    head: BlockRef,
+) -> io::Result<Option<DamagedLog<D>>> {
+    let Some(first) = first_quarantined(&**disk)? else { return Ok(None) };
+    exchange_quarantined(&**disk, first)?;
+    let opened = DamagedLog::open(Arc::clone(disk), genesis, replica, Default::default());
+    let former = opened.ok().filter(|log| log.goal(None).is_ok_and(|found| found == head));
+    if former.is_none() {
+        exchange_quarantined(&**disk, first)?;
+    }
+    Ok(former)
 }

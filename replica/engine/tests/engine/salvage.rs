@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use lockstep_engine::salvage::{Caveat, Salvage, SalvageError};
 use lockstep_engine::{EngineOptions, Identity, StateDoubt};
-use lockstep_machine::Executor;
+use lockstep_fixtures::Fixtures;
+use lockstep_machine::{Executor, KeyValue};
 use lockstep_types::{Change, Command, Height, ReplicaId};
 use lockstep_wal::FileDisk;
 
@@ -88,4 +89,21 @@ fn byzantine_blocks_need_certificates_of_the_voters() {
     });
     let error = open(&mut group, 2).err().expect("other keys signed the blocks").to_string();
     assert!(error.starts_with("the certificate of block"), "{error}");
+}
+
+/// Release 0.1.3 has started each replica with one flipped bit in a different block, and has truncated its log there.
+#[test]
+fn v8_directories_whose_logs_were_truncated_at_a_damage_yield_every_write() {
+    let frozen = Fixtures::of("v8", "truncated-logs");
+    let root = tempfile::tempdir().unwrap();
+    let open = |name: &str| {
+        let folder = root.path().join(name);
+        frozen.thaw_folder(name, &folder);
+        Arc::new(FileDisk::open(&folder).unwrap())
+    };
+    for salvage in Salvage::open_all(vec![open("1"), open("2")]) {
+        let salvage = salvage.unwrap();
+        assert_eq!(salvage.caveats, []);
+        assert_eq!(salvage.replay(Arc::new(KeyValue), None).unwrap().stats().keys, 4);
+    }
 }
