@@ -105,6 +105,11 @@ impl BlockRepair {
         self.missing.first().copied().or_else(next_to_execute)
     }
 
+    /// Returns the height of the awaited block if every running peer has been asked for it in vain.
+    pub fn not_found(&self) -> Option<Height> {
+        self.snapshot_due.map(|(block, _)| block.height)
+    }
+
     /// Returns the height of the awaited block, if no peer has supplied it and it is time to try a snapshot instead.
     #[inline]
     pub fn take_snapshot_attempt(&mut self, now: Moment, applied: Height) -> Option<Height> {

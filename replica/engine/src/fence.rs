@@ -41,7 +41,7 @@ pub enum FenceError {
     /// Both copies of the file are corrupt.
     #[error(
         "file {FILE} in the data directory is damaged: {why}; it recorded which part of this replica's state is \
-         wrong: give the replica an empty directory so that it joins as a new replica"
+         wrong: if the others form a quorum, give the replica an empty directory so that it joins as a new replica"
     )]
     Damaged {
         /// A description of the damage.
@@ -148,7 +148,7 @@ mod tests {
         let good = std::fs::read(folder.path().join(FILE)).unwrap();
         for at in 0..good.len() {
             let mut bytes = good.clone();
-            bytes[at] ^= 1;
+            bytes[at] ^= 3;
             std::fs::write(folder.path().join(FILE), &bytes).unwrap();
             assert!(Fence::load(&disk).unwrap().is_some(), "byte {at}: the copy is intact");
             std::fs::write(folder.path().join(sealed::copy_of(FILE)), bytes).unwrap();

@@ -62,7 +62,8 @@ pub enum IdentityError {
     /// The file and its copy are corrupt.
     #[error(
         "file {FILE} in the data directory is damaged: {reason}; the replica cannot start; \
-         do not restore a backup; give this replica an empty directory so that it joins as a new replica"
+         do not restore a backup; if the others form a quorum, \
+         give this replica an empty directory so that it joins as a new replica"
     )]
     Damaged {
         /// A description of the corruption.
@@ -80,7 +81,8 @@ pub enum IdentityError {
     /// The directory holds a log or a snapshot, but no identity.
     #[error(
         "the data directory holds a log ({file}) but no file {FILE}: the file was lost, or this is not a Lockstep data \
-         directory; do not restore a backup; give this replica an empty directory so that it joins as a new replica"
+         directory; do not restore a backup; if the others form a quorum, \
+         give this replica an empty directory so that it joins as a new replica"
     )]
     Lost {
         /// One of the files that were found.
@@ -124,7 +126,8 @@ pub enum IdentityError {
     /// The replica retired because a rollback of its data was detected.
     #[error(
         "replica {replica} has retired: {reason}; its volume is an old copy, or its disk lost synced writes; \
-         do not restore a backup; give this replica an empty directory so that it joins as a new replica"
+         do not restore a backup; if the others form a quorum, \
+         give this replica an empty directory so that it joins as a new replica"
     )]
     Retired {
         /// The replica.

@@ -25,6 +25,7 @@ pub enum KeyError {
     #[error(
         "the data directory has an identity but no intact file {FILE}: it belongs to a service with the crash fault \
          model, the replica was removed, or the file is damaged; \
+         if the others form a quorum, \
          give this replica an empty directory so that it joins as a new replica"
     )]
     Unavailable,

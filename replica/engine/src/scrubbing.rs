@@ -263,8 +263,8 @@ impl Scrubber {
     pub fn describe_log_damage(&self, log: &Log<impl Disk>) -> Option<String> {
         let (segment, why) = self.first_damaged_segment(log)?;
         Some(format!(
-            "{} is corrupt on the disk, {why}; the peers' copies of its lost blocks stand in until a snapshot \
-             replaces it",
+            "{} is corrupt on the disk, {why}; the replica needs its peers' copies of any lost blocks until a \
+             snapshot replaces it",
             segment_file(*segment)
         ))
     }

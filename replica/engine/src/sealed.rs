@@ -1,7 +1,7 @@
 //! Small checksummed files. A *sealed* file ends with the digest of its contents.
 //!
 //! Files that a replica needs in order to start are stored twice, as `name` and `name.copy`. If one is corrupt or lost,
-//! the other is used.
+//! the other is used. If both are corrupt, the digest can still locate one flipped bit.
 //!
 //! The digest is checked before the format version, so that a damaged file is not mistaken for a newer format.
 
@@ -14,6 +14,8 @@ use crate::damage::Damage;
 
 /// The size of the trailing digest.
 const DIGEST: usize = 32;
+/// The size up to which a flipped bit is looked for. That takes a fraction of a second.
+const CORRECTED_BYTES_MAX: usize = 4096;
 
 /// The result of loading a file that has a copy.
 #[derive(Debug, PartialEq, Eq)]
@@ -80,7 +82,7 @@ pub(crate) fn damage_of_transient(disk: &impl Disk, name: &str) -> impl Iterator
 /// Loads a file, or its copy if the file is not intact.
 pub fn load(disk: &impl Disk, name: &str) -> io::Result<Sealed> {
     let files = disk.list()?;
-    let mut found = Sealed::Missing;
+    let mut damaged = Vec::new();
     for file in [name.to_owned(), copy_of(name)] {
         if !files.contains(&file) {
             continue;
@@ -90,13 +92,26 @@ pub fn load(disk: &impl Disk, name: &str) -> io::Result<Sealed> {
             Err(_) if file == name && files.contains(&copy_of(name)) => continue,
             read => read?,
         };
-        match open(read) {
+        match open(read.clone()) {
             Ok(bytes) => return Ok(Sealed::Intact(bytes)),
-            Err(reason) if found == Sealed::Missing => found = Sealed::Damaged(reason),
-            Err(_) => {}
+            Err(reason) => damaged.push((reason, read)),
         }
     }
-    Ok(found)
+    let Some((first_reason, _)) = damaged.first() else { return Ok(Sealed::Missing) };
+    let corrected = damaged.iter().find_map(|(_, bytes)| correct_one_bit(bytes));
+    Ok(corrected.map_or(Sealed::Damaged(first_reason), Sealed::Intact))
+}
+
+/// Returns the contents of a small sealed file that has one flipped bit. It tries each bit in turn.
+fn correct_one_bit(damaged: &[u8]) -> Option<Vec<u8>> {
+    if damaged.len() > CORRECTED_BYTES_MAX {
+        return None;
+    }
+    (0..8 * damaged.len()).find_map(|bit| {
+        let mut candidate = damaged.to_vec();
+        candidate[bit / 8] ^= 1 << (bit % 8);
+        open(candidate).ok()
+    })
 }
 
 /// Removes a file and its copy, if they exist. The copy goes first, because a copy on its own looks as if the file had

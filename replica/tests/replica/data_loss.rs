@@ -65,6 +65,17 @@ async fn removed_data_directory_stops_the_replica() {
 }
 
 #[tokio::test]
+async fn write_into_a_deleted_log_is_not_acknowledged() {
+    let mut service = Service::bootstrapped(1).await;
+    let replica = &mut service.replicas[0];
+    replica.put("before", "value").await.expect("the replica is up");
+    fs::remove_file(replica.data.join("wal-000000000001.log")).expect("modify the test directory");
+    assert!(replica.put("after", "value").await.is_err());
+    assert_eq!(replica.exited().await.code(), Some(1), "the replica must exit");
+    assert!(replica.log().contains("has deleted or replaced the file"), "{}", replica.log());
+}
+
+#[tokio::test]
 async fn disk_probe_warns_if_it_cannot_create_its_file_unless_the_name_has_vanished() {
     let mut service = Service::without_genesis(1).await;
     // Unlike a missing permission, a directory in the place of the file also stops root.

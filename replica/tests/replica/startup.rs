@@ -81,7 +81,7 @@ async fn damaged_identity_is_refused() {
     replica.kill();
     let file = replica.data.join("identity");
     let mut bytes = fs::read(&file).expect("the file exists");
-    bytes[5] ^= 1;
+    bytes[5] ^= 3;
     fs::write(&file, &bytes).expect("modify the file");
     // Damage the copy too, or the replica would recover from it.
     fs::write(replica.data.join("identity.copy"), &bytes).expect("modify the file");

@@ -98,12 +98,7 @@ impl FileDisk {
     /// Returns true if the directory was removed, emptied, moved or replaced since it was opened. Writes and syncs on
     /// the open files still succeed in that case, but a restart would not find the data.
     pub fn is_gone(&self) -> bool {
-        let inode = |file: fs::Metadata| (file.dev(), file.ino());
-        match (fs::metadata(self.path(LOCK)).map(inode), self.lock.metadata().map(inode)) {
-            (Ok(on_disk), Ok(held)) => on_disk != held,
-            (Err(error), _) => matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
-            (Ok(_), Err(_)) => false,
-        }
+        !is_at(&self.lock, &self.path(LOCK))
     }
 
     /// Returns the size of the file system.
@@ -201,6 +196,43 @@ impl FileDisk {
     }
 }
 
+impl FileId {
+    /// Returns the id of a real file, or `None` if its file system has no stable ones.
+    pub fn of(path: &Path) -> io::Result<Option<FileId>> {
+        if !has_stable_inodes(path)? {
+            return Ok(None);
+        }
+        let metadata = fs::metadata(path)?;
+        let since_1970 = metadata.created().ok().and_then(|created| created.duration_since(UNIX_EPOCH).ok());
+        let created = since_1970.and_then(|time| u64::try_from(time.as_nanos()).ok()).filter(|nanos| *nanos > 0);
+        Ok(Some(FileId { inode: metadata.ino(), created }))
+    }
+}
+
+/// Returns false if `path` is known to name another file than this open one, or none.
+fn is_at(file: &File, path: &Path) -> bool {
+    let inode = |file: fs::Metadata| (file.dev(), file.ino());
+    match (fs::metadata(path).map(inode), file.metadata().map(inode)) {
+        (Ok(on_disk), Ok(held)) => on_disk == held,
+        (Err(error), _) => !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
+        (Ok(_), Err(_)) => true,
+    }
+}
+
+/// Returns the number of names that an open file has. It asks for nothing else, because a query of the timestamps makes
+/// Linux update the inode with the next write.
+#[cfg(target_os = "linux")]
+fn link_count(file: &File) -> Option<u64> {
+    use rustix::fs::{AtFlags, StatxFlags, statx};
+    let status = statx(file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::NLINK).ok()?;
+    Some(status.stx_nlink.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn link_count(file: &File) -> Option<u64> {
+    file.metadata().ok().map(|status| status.nlink())
+}
+
 impl Disk for FileDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         self.sync_dir()?;
@@ -269,13 +301,7 @@ impl Disk for FileDisk {
     }
 
     fn file_id(&self, name: &str) -> io::Result<Option<FileId>> {
-        if !has_stable_inodes(&self.dir)? {
-            return Ok(None);
-        }
-        let metadata = fs::metadata(self.path(name))?;
-        let since_1970 = metadata.created().ok().and_then(|created| created.duration_since(UNIX_EPOCH).ok());
-        let created = since_1970.and_then(|time| u64::try_from(time.as_nanos()).ok()).filter(|nanos| *nanos > 0);
-        Ok(Some(FileId { inode: metadata.ino(), created }))
+        FileId::of(&self.path(name))
     }
 
     fn allows_threads(&self) -> bool {
@@ -315,7 +341,14 @@ impl Disk for FileDisk {
     }
 
     fn sync(&self, name: &str) -> io::Result<()> {
-        self.file(name)?.sync_data()
+        let file = self.file(name)?;
+        file.sync_data()?;
+        // The sync of a deleted file succeeds, but a restart would not find the data.
+        if link_count(&file) == Some(0) && !is_at(&file, &self.path(name)) {
+            self.close(name);
+            return Err(io::Error::new(io::ErrorKind::NotFound, "another program has deleted or replaced the file"));
+        }
+        Ok(())
     }
 
     fn replace(&self, name: &str, contents: &[u8]) -> io::Result<()> {

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use lockstep_wal::Disk;
+use lockstep_wal::{Disk, FileId};
 
 /// The files that a directory had when it was opened, and the changes to them since.
 pub(super) struct Overlay {
@@ -105,6 +105,10 @@ impl Disk for Overlay {
 
     fn replace(&self, name: &str, contents: &[u8]) -> io::Result<()> {
         self.insert(name, Entry { path: None, len: contents.len() as u64, writes: vec![(0, contents.to_vec())] })
+    }
+
+    fn file_id(&self, name: &str) -> io::Result<Option<FileId>> {
+        self.with(name, |entry| entry.path.as_deref().map_or(Ok(None), FileId::of))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

@@ -123,7 +123,7 @@ fn byzantine_losses(volumes: &[VolumeReport], chosen: &VolumeReport) -> Vec<Stri
         text.push("A volume with a greater height was passed over, because its snapshot may be forged.".to_owned());
     }
     let Some(snapshot) = &chosen.snapshot else {
-        text.push("The volume holds the whole log, and certificates prove all of its blocks.".to_owned());
+        text.push("The state is computed from the first block on, and certificates prove every block.".to_owned());
         return text;
     };
     let height = snapshot.split(':').next().unwrap_or_default();

@@ -42,12 +42,14 @@ pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
     let started = Instant::now();
     let deadline = started + args.service.timeout;
     let rows = survey::survey_service(&args.service).await?;
-    let height = match signed {
-        Some(admin) => admin.take_snapshot().await.map_err(CliError::failed)?,
-        None => request_snapshot(&args.service, &rows, &token, deadline).await?,
+    let request = async |rows: &[Row]| match &signed {
+        Some(admin) => admin.take_snapshot().await.map_err(CliError::failed),
+        None => request_snapshot(&args.service, rows, &token, deadline).await,
     };
+    let height = request(&rows).await?;
+    let mut at_request = rows;
 
-    let bar = progress::bar("replicas that have the snapshot", rows.len() as u64);
+    let bar = progress::bar("replicas that have the snapshot", at_request.len() as u64);
     // A distant service needs more time to answer at all.
     let poll = async || match survey::survey(&args.service, STATUS_TIMEOUT).await {
         Ok(rows) if 3 * rows.iter().filter(|row| row.status().is_some()).count() >= 2 * rows.len() => Ok(rows),
@@ -78,6 +80,10 @@ pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
         if !printed && now - started >= NOTICE_DELAY {
             printed = true;
             eprintln!("lockstep: waiting for a quorum to have the snapshot at height {height}: {}", progress());
+        }
+        if agreement::reports(&rows).confirm(|row| may_have_skipped(&at_request, row, height)) {
+            request(&rows).await?;
+            at_request = rows;
         }
         sleep_until(deadline.min(now + POLL_INTERVAL)).await;
     }
@@ -114,6 +120,14 @@ pub(crate) async fn request_snapshot(
 
 fn has_snapshot(row: &Row, height: Height) -> bool {
     row.status().and_then(|status| status.snapshots.newest).is_some_and(|newest| newest >= height)
+}
+
+/// Returns whether a replica has finished an older snapshot since the request. It skips a snapshot point while it writes
+/// one, and an idle service reaches no further point by itself.
+fn may_have_skipped(at_request: &[Row], row: &Row, height: Height) -> bool {
+    let newest = |row: &Row| row.status().map(|status| status.snapshots.newest);
+    let before = at_request.iter().find(|earlier| earlier.address == row.address).and_then(newest);
+    before.zip(newest(row)).is_some_and(|(before, now)| before != now && now < Some(height))
 }
 
 fn is_agreed(row: &Row, height: Height) -> bool {

@@ -237,7 +237,7 @@ impl<D: Disk> Engine<D> {
             PeerMessage::Writes { height, writes } => self.divergence.on_writes(height, writes),
 
             PeerMessage::Probe(probe) => self.links.on_probe(now, from, probe),
-            PeerMessage::Marker { sent, .. } => self.links.on_marker(from, sent),
+            PeerMessage::Marker { sent, padding } => self.links.on_marker(now, from, sent, padding.len()),
             PeerMessage::Clock(time) => {
                 self.clock.on_report(now, from, time, self.model.me(), self.model.config());
             }

@@ -45,6 +45,7 @@ impl<D: Disk> Engine<D> {
             leader: leader.and_then(|leader| Some((leader, self.links.round_trip_to(now, leader)?))),
             peers: self.links.health_reports(now, config),
             unheard: self.links.unheard_voters(now, config, self.model.me()),
+            mib_time: self.links.tested_mib_time(now, config),
             leads,
             is_nominated: self.model.view().leader == self.model.me(),
             is_unable,

@@ -10,11 +10,11 @@ use crate::model::Model;
 impl<D: Disk> Engine<D> {
     pub(super) fn poll_links(&mut self, now: Moment) {
         self.assess_health(now);
-        let (committed, untrusted_leader) = match &self.model {
-            Model::Crash(crash) => (crash.consensus.membership().configuration, None),
-            Model::Byzantine(_) => (self.model.config(), Some(self.model.view().leader)),
+        let committed = match &self.model {
+            Model::Crash(crash) => crash.consensus.membership().configuration,
+            Model::Byzantine(_) => self.model.config(),
         };
-        self.links.poll(now, committed, untrusted_leader, self.health.report(), &mut self.outbox);
+        self.links.poll(now, committed, self.model.view().leader, self.health.report(), &mut self.outbox);
         self.is_leader_unreachable = self.links.check_reach(now, self.model.leader(now), self.model.config());
         let delay = match &mut self.model {
             Model::Crash(crash) => {

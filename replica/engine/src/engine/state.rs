@@ -137,6 +137,9 @@ impl<D: Disk> Engine<D> {
     /// Continues without a state, as after a start without a readable snapshot. The replica then fetches the chunks
     /// that are damaged, if any, and replays its log.
     pub(super) fn give_up_state(&mut self, now: Moment, cause: &SnapshotError) {
+        if cause.damaged_chunk().is_some() {
+            self.snapshots.verify_again(&mut self.outbox);
+        }
         self.execution.replace(now, self.snapshots.spec().initial_state());
         let action = self.divergence.on_state_lost(now, self.model.log_base(), cause.to_string());
         self.perform(now, Some(action));

@@ -257,6 +257,10 @@ impl<D: Disk> Engine<D> {
             return Some((NotReadyCode::ExecutionStalled, format!("cannot execute requests: {stall}")));
         }
         let view = self.model.view();
+        if let Some(height) = self.block_repair.not_found().filter(|_| self.model.is_recovering()) {
+            let text = format!("its log was damaged, and no running replica has an intact copy of block {height}");
+            return Some((NotReadyCode::RecoveringLog, text));
+        }
         if self.model.is_recovering() && self.is_byzantine() {
             let text = "does not vote until the others have decided a block without it, because its log was damaged or \
                         rolled back, or because another process uses its key";

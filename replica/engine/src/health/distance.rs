@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use lockstep_consensus::Moment;
 use lockstep_types::Epoch;
 
+use super::gauge::Gauge;
 use crate::links::RoundTrip;
 
 /// The shortest time between two samples.
@@ -31,6 +32,8 @@ pub(super) struct Distance {
     /// The recent samples, newest first.
     samples: VecDeque<RoundTrip>,
     sample_at: Moment,
+    /// The history of [`RoundTrip::avoidable`], which falls to nothing between two large messages.
+    avoidable: Gauge,
     usual: Shortest,
     known: Shortest,
     /// The round trip that this replica had when leadership was transferred to it.
@@ -54,7 +57,8 @@ impl Distance {
         self.samples.push_front(round_trip);
         self.usual.record(now, round_trip.dependable, USUAL_MEMORY);
         self.known.record(now, round_trip.measured, KNOWN_MEMORY);
-        if self.is_unusual(round_trip.unloaded) {
+        self.avoidable.record(now, round_trip.avoidable);
+        if self.is_unusual(round_trip.unloaded.max(round_trip.avoidable)) {
             self.long_at = Some(now);
         }
     }
@@ -73,11 +77,14 @@ impl Distance {
         self.samples.iter().map(|sample| sample.measured).max().unwrap_or(u64::MAX)
     }
 
-    /// Returns the round trip if it has stayed long, and otherwise zero.
+    /// Returns the round trip if it has stayed long, or keeps becoming long under the load. Otherwise returns zero.
     pub fn lasting(&self) -> u64 {
+        if self.samples.len() < SAMPLES {
+            return 0;
+        }
         let shortest = self.samples.iter().map(|sample| sample.unloaded).min().unwrap_or(0);
-        let is_lasting = self.samples.len() == SAMPLES;
-        if is_lasting && self.is_unusual(shortest) { shortest } else { 0 }
+        let delay = shortest.max(self.avoidable.lasting(self.sample_at));
+        if self.is_unusual(delay) { delay } else { 0 }
     }
 
     /// Notes that leadership is being transferred to this replica. Whoever asked for that has accepted its distance.

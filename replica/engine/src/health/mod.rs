@@ -68,6 +68,7 @@ pub(crate) struct Circumstances<'a> {
     /// The other voters whose links work, with their reports. A voter of an earlier release sends none.
     pub peers: BTreeMap<Slot, Option<HealthReport>>,
     pub unheard: VoterSet,
+    pub mib_time: Option<u64>,
     pub leads: bool,
     /// Whether the current view names this replica as its leader, even if it has not started.
     pub is_nominated: bool,
@@ -140,7 +141,7 @@ impl Health {
 
     /// Compares this replica with its peers, and updates its report.
     pub fn assess(&mut self, now: Moment, circumstances: Circumstances<'_>) {
-        let Circumstances { config, unheard, is_unable, backlog, is_rebuilding, .. } = circumstances;
+        let Circumstances { config, unheard, mib_time, is_unable, backlog, is_rebuilding, .. } = circumstances;
         self.peers = circumstances.peers;
         self.distance.observe(now, config.epoch(), circumstances.quorum_round_trip);
         if !circumstances.is_nominated {
@@ -176,6 +177,7 @@ impl Health {
             applied: self.applied,
             block_time: sets_pace.then_some(block_time),
             unheard,
+            mib_time,
         };
     }
 

@@ -24,6 +24,8 @@ pub struct HealthReport {
     pub block_time: Option<u64>,
     /// The voters whose probes do not arrive.
     pub unheard: VoterSet,
+    /// The time in which a MiB arrives from a quorum without the leader. `None` unless that has been tested recently.
+    pub mib_time: Option<u64>,
 }
 
 /// A set of voters, with one bit for each in the order of their slots. Around a membership change, two replicas may

@@ -11,7 +11,7 @@ use lockstep_wal::Disk;
 use super::JobDone;
 use crate::planted;
 use crate::snapshot_files::manifest::{CHUNKS_MAX, Chunk, Manifest, Snapshot};
-use crate::snapshot_files::{SnapshotError, write_chunks, write_manifest};
+use crate::snapshot_files::{SnapshotError, read_chunk, write_chunks, write_manifest};
 
 /// The number of chunks that are written together. It is small, because a sync of the log may wait behind the group.
 const GROUP_CHUNKS: usize = 4;
@@ -29,6 +29,9 @@ pub struct SnapshotWrite {
     existing: Vec<Arc<Snapshot>>,
     /// The chunks of `existing` that cannot be reused.
     damaged: BTreeSet<Digest>,
+    /// Whether each chunk is read before it is reused, and the errors of those reads.
+    verifies: bool,
+    found_damaged: Vec<SnapshotError>,
     /// The chunks that have been written or are in `group`.
     written: BTreeSet<Digest>,
     /// The chunks that wait to be written.
@@ -52,10 +55,23 @@ impl SnapshotWrite {
             rebase,
             existing,
             damaged,
+            verifies: false,
+            found_damaged: Vec::new(),
             written: BTreeSet::new(),
             group: Vec::new(),
             reserve,
         }
+    }
+
+    /// Makes the write check the chunks that it reuses. The state in memory may be their last good copy. A state that has
+    /// spilled is encoded from those chunks, which checks them anyway.
+    pub(crate) fn verify_reused_chunks(&mut self) {
+        self.verifies = self.rebase.is_none();
+    }
+
+    /// Takes the errors of the chunks that could not be reused after all. The write replaces them.
+    pub(crate) fn take_found_damaged(&mut self) -> Vec<SnapshotError> {
+        std::mem::take(&mut self.found_damaged)
     }
 
     /// The last block that the snapshot covers.
@@ -92,7 +108,15 @@ impl SnapshotWrite {
         planted::manifest_first(disk, &self.manifest);
 
         let exists = self.existing.iter().any(|snapshot| snapshot.has(chunk.digest));
-        let is_reusable = exists && !self.damaged.contains(&chunk.digest);
+        let mut is_reusable = exists && !self.damaged.contains(&chunk.digest);
+        if is_reusable
+            && self.verifies
+            && let Err(error) = read_chunk(disk, chunk.digest)
+        {
+            self.found_damaged.push(error);
+            self.damaged.insert(chunk.digest);
+            is_reusable = false;
+        }
         if !is_reusable && self.written.insert(chunk.digest) {
             self.group.push((chunk.digest, bytes));
         }

@@ -18,11 +18,13 @@
 //! |---|---|
 //! | `meter` | The measurements of one link |
 //! | `lanes` | The choice of a lane, and the suppression of copies |
+//! | `rate` | The test of the links between followers |
 //! | `reach` | Whether the leader hears this replica |
 //! | `timing` | The timeouts and windows that each fault model derives |
 
 mod lanes;
 mod meter;
+mod rate;
 mod reach;
 mod timing;
 
@@ -30,7 +32,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lockstep_consensus::{Moment, Options};
-use lockstep_types::{Configuration, Slot};
+use lockstep_types::{Configuration, FaultModel, Slot};
 
 use crate::health::{HealthReport, VoterSet};
 use crate::message::PeerMessage;
@@ -40,6 +42,7 @@ pub use lanes::Lane;
 use lanes::Router;
 pub use meter::Probe;
 use meter::{LAG_MEMORY, Meter, PROBE_INTERVAL};
+use rate::RateMeter;
 use reach::Unanswered;
 pub(crate) use timing::RequestTiming;
 
@@ -55,6 +58,8 @@ pub(crate) struct RoundTrip {
     pub measured: u64,
     /// The part of it that this replica's own data cannot explain. Any leader would fill the queues of a slow network.
     pub unloaded: u64,
+    /// The delay of that data, less what it would be between the other voters. Zero unless they have tested their links.
+    pub avoidable: u64,
     /// What it would be without the nearest f voters. In the Byzantine model, those could delay their answers at will.
     pub dependable: u64,
 }
@@ -74,16 +79,21 @@ pub struct LinkStatus {
 struct Link {
     meter: Meter,
     router: Router,
+    rate: RateMeter,
 }
 
 impl Link {
-    fn round_trip(&self, now: Moment) -> Option<RoundTrip> {
+    /// `mib_time` is the time for a MiB on the links between the other voters, if they have tested those.
+    fn round_trip(&self, now: Moment, mib_time: Option<u64>) -> Option<RoundTrip> {
         if !self.meter.is_live(now) || !self.meter.is_measured() {
             return None;
         }
         let measured = self.meter.distance();
-        let queueing = self.meter.lag() + QUEUEING_PER_BYTE * self.router.bytes_in_transit();
-        Some(RoundTrip { measured, unloaded: measured.saturating_sub(queueing), dependable: measured })
+        let in_transit = self.router.bytes_in_transit();
+        let unloaded = measured.saturating_sub(self.meter.lag() + QUEUEING_PER_BYTE * in_transit);
+        let loaded = measured + self.meter.outgoing_lag();
+        let avoidable = mib_time.map_or(0, |time| loaded.saturating_sub(rate::queueing_time(in_transit, time)));
+        Some(RoundTrip { measured, unloaded, avoidable, dependable: measured })
     }
 }
 
@@ -96,6 +106,8 @@ pub(crate) struct Links {
     probe_at: Moment,
     /// The earliest time for the next test with padding.
     test_at: Moment,
+    /// The same for the test of the [`rate`].
+    rate_test_at: Moment,
     /// Whether a probe has arrived since the last poll.
     has_news: bool,
     unanswered: Option<Unanswered>,
@@ -108,6 +120,7 @@ impl Links {
             links: BTreeMap::new(),
             probe_at: NEVER,
             test_at: Moment::default(),
+            rate_test_at: Moment::default(),
             has_news: false,
             unanswered: None,
         }
@@ -129,21 +142,28 @@ impl Links {
 
     /// Returns the round trip to a quorum of the voters, unless too few links are measured.
     pub fn quorum_round_trip(&self, now: Moment, config: &Configuration) -> Option<RoundTrip> {
+        let mib_time = self.mib_time_of_peers(now, config);
         let to_voters = self.links.iter().filter(|(peer, _)| config.voter(**peer).is_some());
-        let round_trips: Vec<RoundTrip> = to_voters.filter_map(|(_, link)| link.round_trip(now)).collect();
-        let mut measured: Vec<u64> = round_trips.iter().map(|round_trip| round_trip.measured).collect();
-        let mut unloaded: Vec<u64> = round_trips.iter().map(|round_trip| round_trip.unloaded).collect();
-        measured.sort_unstable();
-        unloaded.sort_unstable();
+        let round_trips: Vec<RoundTrip> = to_voters.filter_map(|(_, link)| link.round_trip(now, mib_time)).collect();
+        let sorted = |figure: fn(&RoundTrip) -> u64| {
+            let mut figures: Vec<u64> = round_trips.iter().map(figure).collect();
+            figures.sort_unstable();
+            figures
+        };
         // This replica is one of the quorum.
         let farthest = config.quorum().checked_sub(2)?;
-        let dependable = *measured.get(farthest + config.liars_max()).or(measured.last())?;
-        Some(RoundTrip { measured: *measured.get(farthest)?, unloaded: *unloaded.get(farthest)?, dependable })
+        let measured = sorted(|link| link.measured);
+        Some(RoundTrip {
+            measured: *measured.get(farthest)?,
+            unloaded: sorted(|link| link.unloaded)[farthest],
+            avoidable: sorted(|link| link.avoidable)[farthest],
+            dependable: *measured.get(farthest + config.liars_max()).or(measured.last())?,
+        })
     }
 
     /// Returns the round trip to one peer, unless its link is not measured.
     pub fn round_trip_to(&self, now: Moment, peer: Slot) -> Option<RoundTrip> {
-        self.links.get(&peer)?.round_trip(now)
+        self.links.get(&peer)?.round_trip(now, None)
     }
 
     /// Returns the other voters whose links work, with their reports.
@@ -180,8 +200,10 @@ impl Links {
         self.has_news = true;
     }
 
-    pub fn on_marker(&mut self, from: Slot, sent: Moment) {
-        self.links.entry(from).and_modify(|link| link.meter.on_marker(sent));
+    pub fn on_marker(&mut self, now: Moment, from: Slot, sent: Moment, padding_bytes: usize) {
+        let Some(link) = self.links.get_mut(&from) else { return };
+        link.meter.on_marker(sent);
+        link.rate.on_marker(now, sent, padding_bytes);
     }
 
     /// Sends the probes and markers that are due.
@@ -189,16 +211,9 @@ impl Links {
     /// `config` must be committed, because the links to its removed members are never reopened. Until then, a quorum
     /// may need such a member, and another leader may discard the removal.
     ///
-    /// `untrusted_leader` is set in the Byzantine model, where a leader could feign a slow link to excuse delays. If
-    /// its link lags, this replica loads its idle links too, so that other voters can confirm that the network is slow.
-    pub fn poll(
-        &mut self,
-        now: Moment,
-        config: &Configuration,
-        untrusted_leader: Option<Slot>,
-        health: HealthReport,
-        out: &mut Outbox,
-    ) {
+    /// A Byzantine leader could feign a slow link to excuse delays. If its link lags, this replica loads its idle links
+    /// too, so that other voters can confirm that the network is slow.
+    pub fn poll(&mut self, now: Moment, config: &Configuration, leader: Slot, health: HealthReport, out: &mut Outbox) {
         if cfg!(debug_assertions) {
             self.check();
         }
@@ -213,11 +228,17 @@ impl Links {
             out.send(*peer, PeerMessage::Probe(probe));
         }
         let mut padding = Bytes::new();
-        if now >= self.test_at && self.live(now).any(|(peer, it)| Some(peer) == untrusted_leader && it.lag() > 0) {
-            (self.test_at, padding) = (now.plus(LAG_MEMORY), vec![0; TEST_BYTES].into());
+        let is_untrusted = config.fault_model() == FaultModel::Byzantine;
+        if is_untrusted && now >= self.test_at && self.live(now).any(|(peer, meter)| peer == leader && meter.lag() > 0)
+        {
+            self.test_at = now.plus(LAG_MEMORY);
+            padding = vec![0; TEST_BYTES].into();
+        } else if self.take_rate_test(now, config, leader) {
+            padding = vec![0; rate::PADDING_BYTES].into();
         }
         for (peer, Link { meter, .. }) in &self.links {
-            let is_tested = config.voter(*peer).is_some() && meter.is_live(now) && meter.lag() == 0;
+            let is_idle = *peer != leader && meter.is_live(now) && meter.lag() == 0;
+            let is_tested = is_idle && config.voter(*peer).is_some();
             let padding = if is_tested { padding.clone() } else { Bytes::new() };
             out.send(*peer, PeerMessage::Marker { sent: now, padding });
         }
@@ -238,7 +259,7 @@ impl Links {
 
     fn check(&self) {
         assert!(self.links.is_empty() || self.probe_at != NEVER, "a link is never probed");
-        for Link { meter, router } in self.links.values() {
+        for Link { meter, router, .. } in self.links.values() {
             meter.check();
             router.check();
         }

@@ -51,6 +51,11 @@ impl Linked {
         self.candidate.recovered.accounts_for(self.goal)
     }
 
+    /// Returns the height of the head that the log had before the damage.
+    pub fn former_head(&self) -> Height {
+        self.goal.height
+    }
+
     /// Returns whether the chain has this block, or starts with it.
     pub fn holds(&self, block: BlockRef) -> bool {
         self.candidate.recovered.chain().holds(block)

@@ -18,7 +18,8 @@ pub enum LogError {
     /// The replica has written a log before, but there is none now.
     #[error(
         "the log of replica {replica} is gone from the data directory, and without it the replica could contradict its \
-         earlier votes; do not restore a backup; give this replica an empty directory so that it joins as a new replica"
+         earlier votes; do not restore a backup; if the others form a quorum, \
+         give this replica an empty directory so that it joins as a new replica"
     )]
     Gone {
         /// The replica.
@@ -28,7 +29,8 @@ pub enum LogError {
     #[error(
         "log starts with {file}, the earlier segments are missing, and no snapshot covers them; \
          the replica stops and keeps its data; put the segments back, \
-         or give this replica an empty directory so that it joins as a new replica"
+         or, if the others form a quorum, \
+         give this replica an empty directory so that it joins as a new replica"
     )]
     MissingPrefix {
         /// The file of the lowest segment.
@@ -37,7 +39,8 @@ pub enum LogError {
     /// Blocks are missing between every possible base and the end of the log.
     #[error(
         "log ends with block {head}, but blocks between {base} and that block are missing; \
-         the replica stops and keeps its data; give this replica an empty directory so that it joins as a new replica"
+         the replica stops and keeps its data; if the others form a quorum, \
+         give this replica an empty directory so that it joins as a new replica"
     )]
     Gap {
         /// The last block that was written.
@@ -55,7 +58,8 @@ pub enum LogError {
     /// A record has a valid checksum but cannot be decoded.
     #[error(
         "log record {record} cannot be decoded by this release: {reason}; the replica stops and keeps its data; \
-         run the release that wrote it, or give this replica an empty directory so that it joins as a new replica"
+         run the release that wrote it, or, if the others form a quorum, \
+         give this replica an empty directory so that it joins as a new replica"
     )]
     Record {
         /// The position of the record, counted from the start of the log.

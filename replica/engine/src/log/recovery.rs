@@ -56,7 +56,8 @@ pub enum RecoveryError {
     /// The file and its copy are corrupt.
     #[error(
         "file {FILE} in the data directory is damaged: {reason}; it recorded this replica's votes and acknowledgements \
-         from before a log corruption; give this replica an empty directory so that it joins as a new replica"
+         from before a log corruption; if the others form a quorum, \
+         give this replica an empty directory so that it joins as a new replica"
     )]
     Damaged {
         /// A description of the corruption.

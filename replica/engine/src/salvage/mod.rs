@@ -47,6 +47,9 @@ pub enum Caveat {
     /// The replica retired.
     #[error("its replica retired, because the data is an old copy")]
     Retired,
+    /// Another program has written the files.
+    #[error("its files are copies, which lack whatever the replica wrote after they were made")]
+    Copied,
     /// The replica had not finished its log recovery.
     #[error("its replica was still recovering a damaged log")]
     RecoveringLog,
@@ -129,7 +132,10 @@ impl<D: Disk> Salvage<D> {
         }
         let mut loss = lost_end.or_else(|| {
             let missing = log.missing_block(&linked)?;
-            Some(SalvageError(format!("no given volume has an intact copy of block {missing}")))
+            let head = linked.former_head();
+            Some(SalvageError(format!(
+                "it had {head} blocks, but no given volume has an intact copy of block {missing}"
+            )))
         });
 
         let mut start = usable.iter().rfind(|manifest| linked.holds(manifest.block)).cloned();

@@ -12,6 +12,7 @@ use crate::fence::Fence;
 use crate::identity::Identity;
 use crate::log::recovery::RecoveryTarget;
 use crate::log::{DamagedLog, LogError, wal_id};
+use crate::rollback::origin;
 use crate::snapshot_files::agreed;
 use crate::snapshot_files::manifest::Manifest;
 use crate::snapshots::read_all_manifests;
@@ -45,6 +46,7 @@ impl<D: Disk> Volume<D> {
 
         let mut caveats = Vec::new();
         caveats.extend(identity.retired.map(|_| Caveat::Retired));
+        caveats.extend((origin::is_copy(&*disk) == Ok(true)).then_some(Caveat::Copied));
         caveats.extend(target.is_err().then_some(Caveat::RecoveringLog));
         caveats.extend(fence.map(|fence| Caveat::Fenced(fence.block)));
 

@@ -12,6 +12,7 @@ mod loading;
 pub mod manifest;
 pub mod packs;
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -85,7 +86,10 @@ pub(crate) fn read_chunk(disk: &impl Disk, digest: Digest) -> Result<Bytes, Snap
 /// Reads and verifies a chunk, bypassing the page cache.
 pub(crate) fn read_chunk_uncached(disk: &impl Disk, digest: Digest) -> Result<Bytes, SnapshotError> {
     let file = chunk_file(digest);
-    with_context("drop the cache of", &file, disk.drop_cache(&file))?;
+    match disk.drop_cache(&file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Err(SnapshotError::Missing { file }),
+        dropped => with_context("drop the cache of", &file, dropped)?,
+    }
     read_verified(disk, &file, digest)
 }
 

@@ -87,8 +87,11 @@ impl Snapshots {
             chunks: Vec::new(),
         };
         let (existing, damaged) = (self.catalog.with_chunks().cloned().collect(), self.catalog.damaged_chunks());
-        let write =
+        let mut write =
             SnapshotWrite::new(manifest, state.chunks(self.spec.chunk_sizes), existing, damaged.clone(), self.reserve);
+        if requested {
+            write.verify_reused_chunks();
+        }
         let interval = self.schedule.stretch(state.interval());
         let progress = Progress { written: 0, total: state.encoded_bytes(), logged: 0, interval, is_urgent: false };
         self.writer.prepare(write, progress, damaged.clone());
@@ -99,7 +102,11 @@ impl Snapshots {
         !self.writer.is_busy() && self.proposals.admit(now, self.catalog.awaits_agreement())
     }
 
-    pub fn on_chunk_written(&mut self, write: Box<SnapshotWrite>) {
+    pub fn on_chunk_written(&mut self, mut write: Box<SnapshotWrite>) {
+        for error in write.take_found_damaged() {
+            self.record_damage(&error);
+            self.writer.on_chunk_rewritten(error.damaged_chunk());
+        }
         if self.writer.is_cancelled() {
             self.abort_write();
         } else {
@@ -115,8 +122,8 @@ impl Snapshots {
             return false;
         }
         let report = self.writer.finish();
-        // Damage that was found after the write began has not been repaired by it.
-        for chunk in report.damaged_at_start.into_iter().filter(|chunk| snapshot.has(*chunk)) {
+        // Damage that anything else has found since the write began has not been repaired by it.
+        for chunk in report.not_reused.into_iter().filter(|chunk| snapshot.has(*chunk)) {
             self.catalog.mark_chunk_repaired(chunk);
         }
         self.catalog.add_taken(snapshot, report.kept_up);

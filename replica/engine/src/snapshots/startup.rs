@@ -246,6 +246,14 @@ impl Snapshots {
         self.verify_next(unread.into_iter().collect(), out);
     }
 
+    /// Verifies all chunks again, because one has cost the replica its state. Damage often comes in clusters, and each
+    /// attempt to load a snapshot would find only the first.
+    pub fn verify_again(&mut self, out: &mut Outbox) {
+        if !self.is_verifying {
+            self.start_verification(None, out);
+        }
+    }
+
     /// Handles the result of a verification job and starts the next one.
     pub fn on_verified(&mut self, damaged: &[SnapshotError], rest: Vec<Chunk>, out: &mut Outbox) {
         for error in damaged {

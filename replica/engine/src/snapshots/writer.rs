@@ -37,8 +37,8 @@ struct Attempt {
 pub(super) struct WriteReport {
     /// No snapshot point was skipped because of this write.
     pub kept_up: bool,
-    /// The chunks that were known to be damaged at the start. Those that are part of the snapshot have been rewritten.
-    pub damaged_at_start: BTreeSet<Digest>,
+    /// The damaged chunks that the write knew of. Those that are part of the snapshot have been rewritten.
+    pub not_reused: BTreeSet<Digest>,
 }
 
 impl Writer {
@@ -82,10 +82,17 @@ impl Writer {
     }
 
     /// Holds the write of an admitted point until [`Self::start`] releases it.
-    pub fn prepare(&mut self, write: SnapshotWrite, progress: Progress, damaged_at_start: BTreeSet<Digest>) {
-        let report = WriteReport { kept_up: true, damaged_at_start };
+    pub fn prepare(&mut self, write: SnapshotWrite, progress: Progress, not_reused: BTreeSet<Digest>) {
+        let report = WriteReport { kept_up: true, not_reused };
         self.current =
             Some(Attempt { waiting: Some(Box::new(write)), resume_at: None, progress, cancelled: false, report });
+    }
+
+    /// Notes a chunk that the write itself has found damaged, and writes again.
+    pub fn on_chunk_rewritten(&mut self, chunk: Option<Digest>) {
+        if let Some(attempt) = &mut self.current {
+            attempt.report.not_reused.extend(chunk);
+        }
     }
 
     /// Returns whether a write cannot begin because its block is above the `durable` height.

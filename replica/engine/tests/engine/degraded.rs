@@ -165,9 +165,40 @@ fn leader_that_hangs_after_a_block_that_was_slow_everywhere_hands_over() {
     assert!(group.leader().is_some_and(|next| next != leader));
 }
 
+/// Keeps this many writes in flight for `millis`, and returns the longest latency of the last second in milliseconds.
+fn saturate(group: &mut Group, at: u32, (in_flight, bytes): (usize, usize), millis: u64) -> u64 {
+    let end = group.now.plus(millis * 1_000);
+    let mut sent = Vec::new();
+    let mut longest = 0;
+    while group.now < end {
+        sent.retain(|(token, _)| group.answers.remove(token).is_none());
+        while sent.len() < in_flight {
+            sent.push((group.send(at, write(bytes)), group.now));
+        }
+        if end.since(group.now) < 1_000_000 {
+            longest = longest.max(group.now.since(sent[0].1) / 1_000);
+        }
+        group.run_for_ms(10);
+    }
+    longest
+}
+
+#[test]
+fn loaded_leader_hands_over_if_only_its_own_links_are_slow() {
+    // A low rate with a short round trip, and a long round trip that the data in transit could explain.
+    for (round_trip_ms, mbit, load) in [(0, 1, (1, 100_000)), (0, 1, (30, 4_000)), (400, FAST, (8, 40_000))] {
+        let (mut group, slow) = start();
+        let follower = group.follower();
+        group.shape([slow], round_trip_ms, mbit);
+        let latency = saturate(&mut group, follower, load, 10_000);
+        assert!(group.leader().is_some_and(|leader| leader != slow), "{mbit} Mbit/s");
+        assert!(latency < 100, "{latency} ms at {mbit} Mbit/s");
+    }
+}
+
 #[test]
 fn leader_that_fills_the_queues_of_a_slow_network_stays() {
-    for (mbit, bytes) in [(10, 2_000), (10, 400_000)] {
+    for (mbit, bytes) in [(1, 2_000), (10, 2_000), (10, 400_000)] {
         let mut group = Group::stopped(3, EngineOptions::default());
         group.genesis.snapshot_bytes = 1 << 40;
         (1..=3).for_each(|number| group.up(number));

@@ -138,6 +138,10 @@ fn corrupt_identity_is_read_from_its_copy_or_refused() {
         assert_eq!(start(&folder, 2).unwrap().boot, 2, "bit {bit}");
         fs::write(&path, &bad).unwrap();
         fs::write(&copy, &bad).unwrap();
+        assert_eq!(start(&folder, 2).unwrap().boot, 2, "bit {bit} is corrected");
+        bad[bit / 8] = !good[bit / 8];
+        fs::write(&path, &bad).unwrap();
+        fs::write(&copy, &bad).unwrap();
         let error = start(&folder, 2).unwrap_err();
         assert!(matches!(error, IdentityError::Damaged { .. }), "bit {bit}: {error}");
     }

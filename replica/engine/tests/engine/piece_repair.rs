@@ -160,6 +160,8 @@ fn block_without_any_copy_is_waited_for() {
     restart(&mut group, &[1, 2], |group| (1..=2).for_each(|replica| damage_block(group, replica, 5)));
     group.run_for_ms(20_000);
     assert_eq!(group.leader(), None);
+    let why = group.status(1).not_ready.unwrap();
+    assert!(why.contains("no running replica has an intact copy of block"), "{why}");
     group.up(3);
     assert_whole(&mut group, &[1, 2, 3]);
 }
@@ -280,6 +282,38 @@ fn replicas_without_a_state_exchange_their_intact_chunks() {
             assert_eq!(group.status(*replica).snapshots.counters.installed, 0, "only the chunk is fetched");
         }
     }
+}
+
+#[test]
+fn flipped_bit_in_both_copies_of_the_small_files_is_corrected() {
+    let mut group = start(3, options());
+    write_keys(&mut group, 0..KEYS);
+    restart(&mut group, &[1, 2, 3], |group| {
+        for replica in 1..=3 {
+            for file in ["identity", "identity.copy", "rounds", "rounds.copy"] {
+                let path = group.folder(replica).join(file);
+                let mut bytes = fs::read(&path).unwrap();
+                bytes[20] ^= 8;
+                fs::write(path, bytes).unwrap();
+            }
+        }
+    });
+    assert_whole(&mut group, &[1, 2, 3]);
+    assert!(group.reported(1).contains(&"identity".to_owned()));
+    restart(&mut group, &[1], |_| {});
+    assert_eq!(group.reported(1), [""; 0]);
+}
+
+#[test]
+fn requested_snapshot_rewrites_a_damaged_chunk_that_it_would_reuse() {
+    let mut group = compacted(options());
+    (1..=3).for_each(|replica| group.up(replica));
+    assert_whole(&mut group, &[1, 2, 3]);
+    (1..=3).for_each(|replica| damage_chunk(&group, replica, 4));
+    take_snapshot(&mut group);
+    assert!((1..=3).all(|replica| group.reported(replica).len() == 1));
+    restart(&mut group, &[1, 2, 3], |_| {});
+    assert_whole(&mut group, &[1, 2, 3]);
 }
 
 #[test]

@@ -53,6 +53,19 @@ fn uncommitted_end_of_the_log_is_used() {
 }
 
 #[test]
+fn copied_directory_does_not_count_as_intact() {
+    let mut group = Group::start(3);
+    group.write(3);
+    assert_eq!(open(&mut group, 1).unwrap().caveats, []);
+    let copy = tempfile::tempdir().unwrap();
+    for file in group.files(1, |_| true) {
+        std::fs::copy(group.folder(1).join(&file), copy.path().join(&file)).unwrap();
+    }
+    let salvage = Salvage::open(Arc::new(FileDisk::open(copy.path()).unwrap())).unwrap();
+    assert_eq!(salvage.caveats, [Caveat::Copied]);
+}
+
+#[test]
 fn fenced_state_is_used_only_if_it_now_matches_the_quorum() {
     let mut group = Group::start(3);
     let fenced = group.follower();

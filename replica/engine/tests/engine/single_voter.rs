@@ -130,7 +130,7 @@ fn log_without_its_first_segment_is_refused() {
         error.to_string(),
         "log starts with wal-000000000002.log, the earlier segments are missing, and no snapshot covers them; \
          the replica stops and keeps its data; put the segments back, \
-         or give this replica an empty directory so that it joins as a new replica"
+         or, if the others form a quorum, give this replica an empty directory so that it joins as a new replica"
     );
 }
 

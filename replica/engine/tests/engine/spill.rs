@@ -103,6 +103,22 @@ fn replica_fetches_only_the_chunk_that_it_cannot_read() {
 }
 
 #[test]
+fn replica_that_loses_its_state_to_a_chunk_looks_for_all_damaged_ones() {
+    let mut group = filled(3);
+    let follower = group.follower();
+    let leader = group.leader().expect("there is a leader");
+    (0..80).for_each(|_| group.put(leader, "last".into(), 256));
+    group.until_quiescent();
+    let chunks = group.manifests(follower).pop().expect("a snapshot").chunks;
+    assert!(chunks.len() > 4, "{chunks:?}");
+    chunks.iter().for_each(|chunk| flip_bits(&group, follower, &chunk_file(chunk.digest)));
+    group.send(follower, Operation::Read(KvRequest::Get { key: "key 1".into() }.encode()));
+    group.run_for_ms(500);
+    assert_eq!(group.reported(follower).len(), chunks.len());
+    assert_eq!(group.status(follower).not_ready, None);
+}
+
+#[test]
 fn single_voter_rebuilds_lost_packs_from_its_snapshot_and_its_log() {
     let mut group = filled(1);
     group.files(1, is_pack).iter().for_each(|file| fs::remove_file(group.folder(1).join(file)).unwrap());

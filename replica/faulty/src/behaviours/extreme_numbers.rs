@@ -102,6 +102,7 @@ fn other_message(context: &mut Context) -> PeerMessage {
                 applied,
                 block_time: Some(block_time),
                 unheard,
+                mib_time: Some(link),
             };
             let probe = PeerMessage::Probe(Probe { sent, echo: Some(echo), marker, lag, health: Some(health) });
             if count == 0 { probe } else { PeerMessage::Marker { sent, padding: Bytes::new() } }

@@ -164,11 +164,11 @@ fn no_leader(
         "{message}: {logs} {} had damage, and a replica does not vote until it has recovered its log",
         damaged.join(" and ")
     );
-    let next = if voters.saturating_sub(damaged.len()) >= quorum {
-        "restore the unreachable voters; a quorum with intact logs has the missing blocks"
+    let next = if reachable_voters < voters {
+        "delete nothing, and start the unreachable voters with their data; they may have the missing blocks"
     } else {
-        "without a quorum of intact logs, it is unknown which writes were acknowledged; back up the data of all \
-         replicas, check their disks, and see \"A majority of logs is damaged\" in docs/reference/runbooks.md"
+        "delete nothing; if a replica keeps reporting a block without an intact copy, or the lost end of its log, see \
+         \"A majority of logs is damaged\" in docs/reference/runbooks.md"
     };
     finding(message, next)
 }
@@ -300,6 +300,9 @@ fn check_replica(
         if is_stuck {
             let next = "check its disk, which may be full, failing or overloaded";
             found.push(problem(Reason::ReplicaNotReady, format!("not ready: {why}"), next));
+        } else if status.leader.is_none() && is_log_recovery(why) {
+            let next = "it fetches the missing blocks from any replica that has them";
+            found.push(Finding::new(Severity::Note, Reason::CatchingUp, name, why.clone(), next));
         } else if !has_known_cause(row) && (status.leader.is_some() || status.role == Role::Leader) {
             let next = "check again; it becomes ready once it is connected to the leader and has caught up";
             found.push(problem(Reason::ReplicaNotReady, format!("not ready: {why}"), next));
@@ -335,7 +338,8 @@ fn check_divergence(name: &str, status: &ReplicaStatus, replace: &str) -> Option
         StateDoubt::Fenced => finding(
             Severity::Wrong,
             Reason::StateFenced,
-            "wait while it rebuilds its state; keep its log, which shows what went wrong",
+            "wait while it rebuilds its state, and keep its log, which shows what went wrong; if all replicas stay \
+             fenced, see \"No replica has a state\" in docs/reference/runbooks.md",
         ),
         StateDoubt::FencedAgain => finding(
             Severity::Wrong,
@@ -348,7 +352,8 @@ fn check_divergence(name: &str, status: &ReplicaStatus, replace: &str) -> Option
 fn storage_problem(name: &str, error: &str, context: &Context) -> Finding {
     let message = describe_storage_error(error);
     if !is_disk_full(error) {
-        let next = "if this persists, fix the cause in the message; the log cannot be compacted without snapshots";
+        let next = "a replica repairs a damaged file from its peers; if another error persists, fix its cause, because \
+                    the log cannot be compacted without snapshots";
         return Finding::new(Severity::Wrong, Reason::SnapshotTrouble, name, message, next);
     }
     let next = if context.has_operator {

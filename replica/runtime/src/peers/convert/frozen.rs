@@ -210,6 +210,7 @@ fn version_9_messages_decode() {
         applied: Height::new(6),
         block_time: Some(0),
         unheard: lockstep_engine::VoterSet(8),
+        mib_time: Some(9),
     };
     let probe = lockstep_engine::Probe { sent, echo: Some(echo), marker, lag: 50, health: Some(health) };
     let hash = block().hash();

@@ -208,7 +208,7 @@ fn decode_snapshot(snapshot: Option<v1::SnapshotRef>) -> Result<SnapshotRef, Wir
 }
 
 fn encode_health(report: HealthReport) -> v1::HealthReport {
-    let HealthReport { disk, execution, process, link, handicap, applied, block_time, unheard } = report;
+    let HealthReport { disk, execution, process, link, handicap, applied, block_time, unheard, mib_time } = report;
     v1::HealthReport {
         disk,
         execution,
@@ -218,11 +218,12 @@ fn encode_health(report: HealthReport) -> v1::HealthReport {
         applied: applied.get(),
         block_time,
         unheard: unheard.0,
+        mib_time,
     }
 }
 
 fn decode_health(report: v1::HealthReport) -> HealthReport {
-    let v1::HealthReport { disk, execution, process, link, handicap, applied, block_time, unheard } = report;
+    let v1::HealthReport { disk, execution, process, link, handicap, applied, block_time, unheard, mib_time } = report;
     HealthReport {
         disk,
         execution,
@@ -232,6 +233,7 @@ fn decode_health(report: v1::HealthReport) -> HealthReport {
         applied: Height::new(applied),
         block_time,
         unheard: VoterSet(unheard),
+        mib_time,
     }
 }
 

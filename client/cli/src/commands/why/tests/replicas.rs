@@ -71,9 +71,9 @@ fn damaged_logs_that_block_an_election_are_named() {
         |slot| candidate(slot, "its log was damaged; it does not vote until it has recovered the missing blocks");
     let finding = |rows: &[Row]| first(&local(rows), Severity::Down, Reason::NoLeader);
     let one = finding(&[intact(1), damaged(2), unreachable(3)]);
-    assert!(one.message.contains("the log of r2") && one.next.starts_with("restore the unreachable voters"), "{one:?}");
+    assert!(one.message.contains("the log of r2") && one.next.contains("start the unreachable voters"), "{one:?}");
     let two = finding(&[intact(1), damaged(2), damaged(3)]);
-    assert!(two.message.contains("the logs of r2") && two.next.contains("back up the data"), "{two:?}");
+    assert!(two.message.contains("the logs of r2") && two.next.contains("runbooks.md"), "{two:?}");
     let transient = finding(&[intact(1), intact(2), damaged(3)]);
     assert!(transient.next.starts_with("an election normally takes"), "{transient:?}");
 }
