@@ -140,6 +140,10 @@ impl<D: Disk> Engine<D> {
         if cause.damaged_chunk().is_some() {
             self.snapshots.verify_again(&mut self.outbox);
         }
+        if !self.divergence.is_halted() {
+            // The state was correct, and watchers must not see it go back while it is rebuilt.
+            self.execution.keep_view();
+        }
         self.execution.replace(now, self.snapshots.spec().initial_state());
         let action = self.divergence.on_state_lost(now, self.model.log_base(), cause.to_string());
         self.perform(now, Some(action));

@@ -61,6 +61,8 @@ pub(crate) struct Execution {
     reads_next: bool,
     /// The status in the last [`MachineView`] that the host received.
     published: Option<(MachineStatus, ImportState, Option<Height>)>,
+    /// The height below which no view is published, because the host has a later one that is still correct.
+    view_floor: Height,
     /// Whether the state has changed since it was last compared with `published`.
     is_dirty: bool,
     /// Job results that wait for the running task, in order.
@@ -134,6 +136,7 @@ impl Execution {
             replaced: Height::ZERO,
             reads_next: false,
             published: None,
+            view_floor: Height::ZERO,
             is_dirty: true,
             held_jobs: VecDeque::new(),
             busy: (now, 0),
@@ -238,6 +241,11 @@ impl Execution {
     /// Returns when to take answers. The end of a task of blocks causes a poll.
     pub fn answers_at(&self) -> Moment {
         self.readings.iter().map(Reading::deadline).min().filter(|_| !self.is_busy()).unwrap_or(NEVER)
+    }
+
+    /// Lets the host keep its view until a state has reached the current height again.
+    pub fn keep_view(&mut self) {
+        self.view_floor = self.view_floor.max(self.applied());
     }
 
     /// Stalls because the next block cannot be read. The next task of blocks, or a new state, ends that stall.
@@ -355,7 +363,7 @@ impl Execution {
 
     /// Returns a new view for the host, if the machine's status or outbox may have changed since the last one.
     pub fn take_view(&mut self) -> Option<MachineView> {
-        let executor = self.executor.as_ref()?;
+        let executor = self.executor.as_ref().filter(|executor| executor.applied() >= self.view_floor)?;
         if !std::mem::take(&mut self.is_dirty) {
             return None;
         }

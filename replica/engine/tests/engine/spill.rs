@@ -10,8 +10,8 @@ use lockstep_fixtures::{Fixtures, updating};
 use lockstep_machine::{ChunkSizes, SpillOptions, VolumeSizes};
 use lockstep_types::kv::{KvReply, KvRequest};
 
-use crate::group::Group;
 use crate::group::volume::Condition;
+use crate::group::{Group, machine};
 
 const KEYS: usize = 100;
 
@@ -125,6 +125,23 @@ fn single_voter_rebuilds_lost_packs_from_its_snapshot_and_its_log() {
     assert!(read_all(&mut group, 1) > 0);
     assert!(group.reported(1).iter().any(|file| is_pack(file)));
     fill(&mut group);
+}
+
+#[test]
+fn view_does_not_go_back_while_a_lost_state_is_rebuilt() {
+    let mut group = with_small_segments(1);
+    group.up_with_background(1);
+    group.until("there is a leader", |group| group.leader().is_some());
+    fill(&mut group);
+    group.ask(1, machine::plain(machine::EMIT));
+    group.run_for_ms(10);
+    group.files(1, is_pack).iter().for_each(|file| flip_bits(&group, 1, file));
+    group.send(1, Operation::Read(KvRequest::Get { key: "key 1".into() }.encode()));
+    for _ in 0..200 {
+        group.turn();
+        assert_eq!(group.running(1).view.status().last_event, 1);
+    }
+    assert_eq!(group.status(1).divergences.rebuilds, 1);
 }
 
 #[test]

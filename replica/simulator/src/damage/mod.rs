@@ -209,13 +209,16 @@ fn is_hit(victim: &Victim<'_>, place: &Place, injuries: &[Injury]) -> bool {
 
 /// Returns whether a replica may be unable to tell where its log ended.
 fn may_have_lost_end(victim: &Victim<'_>, injuries: &[Injury]) -> bool {
-    let Holdings { last_segments, .. } = &victim.holdings;
+    let Holdings { last_batch, last_segments, .. } = &victim.holdings;
     let at_end: Vec<&Injury> =
         injuries.iter().filter(|hit| hit.host == victim.host && last_segments.contains_key(&hit.file)).collect();
     let hits_trailer = |injury: &&Injury| injury.harm.range().end > last_segments[&injury.file] - TRAILER;
     let is_mild = |injury: &&Injury| matches!(injury.harm, Harm::FlipBit { .. });
     // A single flipped bit leaves either the last batch or its sync marker.
-    at_end.iter().any(hits_trailer) && (at_end.len() > 1 || !at_end.iter().all(is_mild))
+    let may_hide_last_batch = at_end.iter().any(hits_trailer) && (at_end.len() > 1 || !at_end.iter().all(is_mild));
+    // A crash can leave a segment with nothing but its header. Without that, it looks like one that was wiped.
+    let hits_empty_segment = |injury: &&Injury| injury.file != last_batch.file && injury.harm.range().start < 512;
+    may_hide_last_batch || at_end.iter().any(|injury| hits_empty_segment(injury) && !is_mild(injury))
 }
 
 /// Returns whether the victim can tell its damage from a crash or a compaction. For example, it cannot if both the last
