@@ -27,7 +27,7 @@ use super::refusal::Refusal;
 use super::sites;
 use super::text::PodReasons;
 use super::wait::Wait;
-use crate::model::observed::{Observed, Replica};
+use crate::model::observed::Observed;
 use crate::model::validate::Service;
 
 /// Returns the next step of a membership change. Returns `None` if no change is needed, or if no new replica is

@@ -46,7 +46,8 @@ pub(crate) struct BlockRepair {
     pub search: Search,
     /// Whether a job is looking for the lost blocks of a damaged segment.
     pub is_examining: bool,
-    /// The blocks that separate the detached ones from the chain, highest first. Only the first is certain to be needed.
+    /// The blocks that separate the detached ones from the chain, highest first. Only the first is certain to be
+    /// needed.
     missing: Vec<BlockId>,
     /// The block that the replica cannot go on without and no peer has supplied, and when to try a snapshot instead.
     snapshot_due: Option<(BlockId, Moment)>,

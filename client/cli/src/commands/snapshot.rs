@@ -122,8 +122,8 @@ fn has_snapshot(row: &Row, height: Height) -> bool {
     row.status().and_then(|status| status.snapshots.newest).is_some_and(|newest| newest >= height)
 }
 
-/// Returns whether a replica has finished an older snapshot since the request. It skips a snapshot point while it writes
-/// one, and an idle service reaches no further point by itself.
+/// Returns whether a replica has finished an older snapshot since the request. It skips a snapshot point while it
+/// writes one, and an idle service reaches no further point by itself.
 fn may_have_skipped(at_request: &[Row], row: &Row, height: Height) -> bool {
     let newest = |row: &Row| row.status().map(|status| status.snapshots.newest);
     let before = at_request.iter().find(|earlier| earlier.address == row.address).and_then(newest);

@@ -428,8 +428,8 @@ impl Observed {
         report.is_some_and(|report| report.warnings.iter().any(|warning| warning.kind.is_degradation()))
     }
 
-    /// Returns the first of the replicas at all sites that are `eligible` to lead. A degraded one comes last, because it
-    /// would take the transfer for an admin's choice and keep leading.
+    /// Returns the first of the replicas at all sites that are `eligible` to lead. A degraded one comes last, because
+    /// it would take the transfer for an admin's choice and keep leading.
     pub fn successor(&self, eligible: impl Fn(usize) -> bool) -> Option<(usize, &Replica)> {
         self.everywhere().filter(|(place, _)| eligible(*place)).min_by_key(|(place, _)| self.is_degraded(*place))
     }

@@ -1,11 +1,11 @@
 //! Spaces the hand-overs of a degraded leader, so that leadership does not circle when the load itself is the cause.
 //!
-//! After a hand-over, a replica waits a minute before its next one, and twice as long after each further one. Two things
-//! show that leading is not what slows it down, and end the wait:
+//! After a hand-over, a replica waits a minute before its next one, and twice as long after each further one. Two
+//! things show that leading is not what slows it down, and end the wait:
 //!
 //! - It was already degraded when it took over.
-//! - It has led quickly for a thirtieth of the wait. That time doubles too, because the load may need a while to move to
-//!   a new leader.
+//! - It has led quickly for a thirtieth of the wait. That time doubles too, because the load may need a while to move
+//!   to a new leader.
 
 use lockstep_consensus::Moment;
 use lockstep_types::planted;

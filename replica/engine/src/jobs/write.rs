@@ -63,8 +63,8 @@ impl SnapshotWrite {
         }
     }
 
-    /// Makes the write check the chunks that it reuses. The state in memory may be their last good copy. A state that has
-    /// spilled is encoded from those chunks, which checks them anyway.
+    /// Makes the write check the chunks that it reuses. The state in memory may be their last good copy. A state that
+    /// has spilled is encoded from those chunks, which checks them anyway.
     pub(crate) fn verify_reused_chunks(&mut self) {
         self.verifies = self.rebase.is_none();
     }

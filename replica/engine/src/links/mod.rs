@@ -58,7 +58,8 @@ pub(crate) struct RoundTrip {
     pub measured: u64,
     /// The part of it that this replica's own data cannot explain. Any leader would fill the queues of a slow network.
     pub unloaded: u64,
-    /// The delay of that data, less what it would be between the other voters. Zero unless they have tested their links.
+    /// The delay of that data, less what it would be between the other voters. Zero unless they have tested their
+    /// links.
     pub avoidable: u64,
     /// What it would be without the nearest f voters. In the Byzantine model, those could delay their answers at will.
     pub dependable: u64,

@@ -2,8 +2,8 @@
 //!
 //! A leader's own data fills the queues of its links. On a network that is slow everywhere, any leader would have that
 //! delay, and a hand-over would only cost an election. The links between the followers carry no data, so they show
-//! nothing. While its leader seems far away, a follower therefore sends padding to the other followers. Each reports how
-//! long that took to arrive, and the leader deducts from its delay only what its data would cost on their links.
+//! nothing. While its leader seems far away, a follower therefore sends padding to the other followers. Each reports
+//! how long that took to arrive, and the leader deducts from its delay only what its data would cost on their links.
 
 use std::collections::VecDeque;
 

@@ -259,8 +259,8 @@ impl<D: Disk> DamagedLog<D> {
             return self.longest_chain(bases, goal, before_first_loss, &mut may_be_base);
         }
 
-        // Only the recovery target knows the goal, and the end of the recovery removes it. The blocks above the recorded
-        // head therefore stay detached, so that their repair records the goal in the log first.
+        // Only the recovery target knows the goal, and the end of the recovery removes it. The blocks above the
+        // recorded head therefore stay detached, so that their repair records the goal in the log first.
         let fallback = before_first_loss.filter(|block| *block <= recorded_head);
         let mut may_be_lower_base = |index: usize| base_blocks[index] <= recorded_head && may_be_base(index);
         let linked = self.longest_chain(bases, recorded_head, fallback, &mut may_be_lower_base);

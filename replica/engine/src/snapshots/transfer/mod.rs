@@ -10,7 +10,7 @@
 //! stays silent with a request outstanding is dropped until it responds again. Peers that announce the snapshot during
 //! the transfer are added.
 //!
-//! A peer that lacks a chunk is dropped too, but it may have others that nobody else has. When no source is left, such
+//! A peer that lacks a chunk is dropped too, but it may have others that no source has. When no source is left, such
 //! peers are asked for the next missing chunk, and the one that has it becomes a source again.
 //!
 //! A transfer performs no I/O. Its owner sends the requests and starts the jobs.
