@@ -61,6 +61,8 @@ pub(crate) struct Execution {
     reads_next: bool,
     /// The status in the last [`MachineView`] that the host received.
     published: Option<(MachineStatus, ImportState, Option<Height>)>,
+    /// The height up to which that view is current.
+    published_height: Height,
     /// The height below which no view is published, because the host has a later one that is still correct.
     view_floor: Height,
     /// Whether the state has changed since it was last compared with `published`.
@@ -136,6 +138,7 @@ impl Execution {
             replaced: Height::ZERO,
             reads_next: false,
             published: None,
+            published_height: Height::ZERO,
             view_floor: Height::ZERO,
             is_dirty: true,
             held_jobs: VecDeque::new(),
@@ -243,9 +246,9 @@ impl Execution {
         self.readings.iter().map(Reading::deadline).min().filter(|_| !self.is_busy()).unwrap_or(NEVER)
     }
 
-    /// Lets the host keep its view until a state has reached the current height again.
+    /// Lets the host keep its view until a state has reached that height again.
     pub fn keep_view(&mut self) {
-        self.view_floor = self.view_floor.max(self.applied());
+        self.view_floor = self.published_height;
     }
 
     /// Stalls because the next block cannot be read. The next task of blocks, or a new state, ends that stall.
@@ -367,6 +370,7 @@ impl Execution {
         if !std::mem::take(&mut self.is_dirty) {
             return None;
         }
+        self.published_height = executor.applied();
         let status = Some((
             executor.machine_status(),
             executor.import_state(),

@@ -18,6 +18,8 @@ pub(in crate::world) struct Runtime {
     /// The calls that the replica has not answered yet, each with its floor.
     pub(super) calls: BTreeMap<Token, (Call, Height)>,
     pub(super) view: MachineView,
+    /// The applied height at which the view was last current.
+    view_height: Height,
     /// The numbers of running tasks of blocks and of reads.
     running: [usize; 2],
     /// Whether a task has finished since the last poll, and left the state unsuspected.
@@ -83,6 +85,7 @@ impl World {
                 })?;
             }
             self.hosts[replica].runtime.view = *view;
+            self.hosts[replica].runtime.view_height = progress.applied;
             self.notify_watchers(replica)?;
         }
         self.check_view(replica, progress.applied)?;
@@ -108,9 +111,15 @@ impl World {
         self.count_if(output.rebuilt.is_some() && self.machine_plan().runs_code, Kind::RebuiltWithCode);
     }
 
-    /// Checks that the host's view matches the applied state, unless that state is suspect.
-    fn check_view(&self, replica: usize, applied: Height) -> Result<(), Violation> {
-        let (host, expected) = (&self.hosts[replica], self.machine_checker().status_at(applied));
+    /// Checks that the host's view matches the applied state, unless that state is suspect. While a lost state is being
+    /// rebuilt, the view must stay where it was.
+    fn check_view(&mut self, replica: usize, applied: Height) -> Result<(), Violation> {
+        if !self.hosts[replica].is_halted() {
+            let runtime = &mut self.hosts[replica].runtime;
+            runtime.view_height = runtime.view_height.max(applied);
+        }
+        let host = &self.hosts[replica];
+        let expected = self.machine_checker().status_at(host.runtime.view_height);
         let status = host.runtime.view.status();
         require!(
             status == expected || host.is_halted(),
