@@ -190,4 +190,15 @@ mod tests {
         }
         assert!(is_agreed(&row(1, SnapshotsStatus { agreed: Some(height), ..at(20) }), height));
     }
+
+    #[test]
+    fn request_is_repeated_only_after_an_older_snapshot_has_finished() {
+        let height = Height::new(20);
+        let at = |newest: u64| SnapshotsStatus { newest: Some(Height::new(newest)), ..SnapshotsStatus::default() };
+        let at_request = [row(1, at(10))];
+        assert!(may_have_skipped(&at_request, &row(1, at(15)), height));
+        assert!(!may_have_skipped(&at_request, &row(1, at(10)), height), "it may be writing the requested one");
+        assert!(!may_have_skipped(&at_request, &row(1, at(20)), height));
+        assert!(!may_have_skipped(&at_request, &row(2, at(15)), height), "its earlier snapshot is unknown");
+    }
 }

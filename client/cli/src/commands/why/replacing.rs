@@ -13,7 +13,7 @@ use lockstep_types::{ReplicaId, Slot};
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
 use crate::local::replacement::{Replacement, removal};
-use crate::view::{Row, is_voter, sites};
+use crate::view::{Row, availability, is_voter, sites};
 
 /// The stage that the replacement of an unreachable member has reached.
 enum Stage<'a> {
@@ -81,7 +81,7 @@ struct Replacements<'a> {
     missing: Vec<(Slot, ReplicaId)>,
     /// The replicas that belong to no service.
     empty: Vec<&'a Row>,
-    /// Set if a quorum of voters is reachable, which any membership change requires.
+    /// Set if a quorum of voters is reachable and can vote, which any membership change requires.
     quorum: bool,
 }
 
@@ -91,8 +91,7 @@ impl<'a> Replacements<'a> {
         let members = membership.configuration.members();
         let missing = members.filter(|(_, replica)| !reachable.contains(replica)).collect();
         let empty = rows.iter().filter(|row| row.status().is_some_and(|status| status.service.is_none())).collect();
-        let quorum =
-            membership.configuration.is_quorum(reachable.iter().filter_map(|id| membership.configuration.slot_of(*id)));
+        let quorum = availability::has_seen_quorum(rows);
         Replacements { rows, membership, context, missing, empty, quorum }
     }
 

@@ -18,6 +18,15 @@ fn healthy_replicas_have_no_findings() {
 }
 
 #[test]
+fn unreachable_voter_is_not_replaced_while_another_recovers_its_log() {
+    let mut recovering = replica(2);
+    recovering.not_ready_code = Some(NotReadyCode::RecoveringLog);
+    recovering.response.as_mut().expect("a status").not_ready = Some("its log was damaged".to_owned());
+    let diagnosis = local(&[replica(1), recovering, unreachable(3)]);
+    assert_eq!(first(&diagnosis, Severity::Wrong, Reason::ReplicaSilent).next, "restart it with its data");
+}
+
+#[test]
 fn one_unreachable_voter_is_reported_with_advice() {
     let diagnosis = local(&[replica(1), replica(2), unreachable(3)]);
     let finding = first(&diagnosis, Severity::Wrong, Reason::ReplicaSilent);
