@@ -332,3 +332,27 @@ fn stateless_replica_does_not_wait_for_the_holder_of_the_newest_snapshot() {
     group.until("the state is restored", |group| is_restored(group, diverged));
     assert_eq!(group.status(diverged).snapshots.counters.not_installed, 0, "the living peer has the damaged chunk");
 }
+
+#[test]
+fn replica_without_manifests_falls_back_to_an_older_snapshot() {
+    let mut group = group();
+    let diverged = group.follower();
+    let (gone, living) = group.leader_and_other(diverged);
+    group.hosts.get_mut(&slot(living)).unwrap().full = true;
+    take_snapshot(&mut group, diverged);
+    let kept = group.manifests(gone).iter().map(Manifest::reference).collect();
+    group.down(diverged);
+    for manifest in group.files(diverged, is_manifest) {
+        fs::write(group.folder(diverged).join(manifest), b"no manifest").unwrap();
+    }
+    group.down(gone);
+    group.up(diverged);
+    // Deliver the last announcement of the stopped replica, which alone has the newest snapshot.
+    let message = PeerMessage::Snapshots { kept, wants_reply: false, wants_snapshot: false };
+    group.deliver(diverged, Event::Peer { from: slot(gone), epoch: Epoch::FIRST, message });
+    group.until("the replica is ready", |group| group.status(diverged).not_ready.is_none());
+    let snapshots = group.status(diverged).snapshots;
+    assert_eq!(snapshots.counters.installed, 1);
+    assert_eq!(Some(snapshots.log_begins_above), group.status(living).snapshots.newest);
+    assert_eq!(group.get(diverged, "key 7"), group.get(living, "key 7"));
+}
