@@ -1,4 +1,4 @@
-//! Slows a replica's process down, without root.
+//! Slows a replica's process down.
 
 use std::fs;
 use std::path::Path;
@@ -16,6 +16,8 @@ use crate::rounds::io;
 const STOPPED: Duration = Duration::from_millis(450);
 const RUNNING: Duration = Duration::from_millis(50);
 const NICE_MAX: u8 = 19;
+/// The threads of a replica that sync its log and its snapshots.
+const DISK_THREADS: [&str; 3] = ["wal", "wal-ahead", "snapshots"];
 
 /// Stops and resumes a process again and again while `work` runs.
 pub(super) fn with_short_freezes<T>(process: &Process, work: impl FnOnce() -> T) -> Result<T, BenchError> {
@@ -47,19 +49,50 @@ pub(super) fn starve_execution(replica: &Process, folder: &Path) -> Result<Proce
 
 /// Moves the thread that executes a replica's blocks to the shared core. The replica still stores and votes promptly.
 pub(super) fn confine_execution(replica: &Process, niceness: u8) -> Result<(), BenchError> {
-    let thread = execution_thread(replica.id())?;
+    let thread = named_thread(replica.id(), "execution")?;
     run(Command::new("taskset").args(["-pc", &shared_core()?, &thread]))?;
     run(Command::new("renice").args(["-n", &niceness.to_string(), "-p", &thread]))
 }
 
-/// Returns the id of a process's thread for blocks.
-fn execution_thread(process: u32) -> Result<String, BenchError> {
+/// Returns whether [`with_delayed_syncs`] can work here. Most systems let only root trace a process that it did not start.
+pub(super) fn can_delay_syncs() -> bool {
+    rustix::process::geteuid().is_root() && run(Command::new("strace").arg("--version")).is_ok()
+}
+
+/// Delays each sync of a replica's files while `work` runs. Fails unless at least one sync was delayed.
+pub(super) fn with_delayed_syncs<T>(
+    replica: &Process,
+    delay: Duration,
+    folder: &Path,
+    work: impl FnOnce() -> T,
+) -> Result<T, BenchError> {
+    let injection = format!("--inject=fsync,fdatasync:delay_enter={}ms", delay.as_millis());
+    let mut options = vec!["--trace=fsync,fdatasync".to_owned(), injection];
+    // Tracing slows every system call of a thread, so the threads that do not use the disk are left alone.
+    for name in DISK_THREADS {
+        options.push(format!("--attach={}", named_thread(replica.id(), name)?));
+    }
+    let log = tempfile::NamedTempFile::new_in(folder).map_err(io)?;
+    let mut tracer = Process::start("strace", Path::new("strace"), &options, log.path())?;
+    let result = work();
+    tracer.check()?;
+
+    // A fault that never took effect would look like a goal that is met.
+    let trace = fs::read_to_string(log.path()).map_err(io)?;
+    if !trace.contains("sync(") {
+        return Err(BenchError::Failed(format!("strace delayed no sync of the replica: {trace}")));
+    }
+    Ok(result)
+}
+
+/// Returns the id of a process's thread with this name.
+fn named_thread(process: u32, name: &str) -> Result<String, BenchError> {
     for task in fs::read_dir(format!("/proc/{process}/task")).map_err(io)?.flatten() {
-        if fs::read_to_string(task.path().join("comm")).is_ok_and(|name| name.trim() == "execution") {
+        if fs::read_to_string(task.path().join("comm")).is_ok_and(|found| found.trim() == name) {
             return Ok(task.file_name().to_string_lossy().into_owned());
         }
     }
-    Err(BenchError::Failed(format!("process {process} has no thread that is named execution")))
+    Err(BenchError::Failed(format!("process {process} has no thread that is named {name}")))
 }
 
 /// Returns the last core on which this process may run.
@@ -85,7 +118,7 @@ mod tests {
     #[test]
     fn execution_thread_is_found_by_its_name_and_can_be_confined() {
         let confine_itself = || {
-            let thread = execution_thread(std::process::id()).unwrap();
+            let thread = named_thread(std::process::id(), "execution").unwrap();
             run(Command::new("taskset").args(["-pc", &shared_core().unwrap(), &thread])).unwrap();
             thread::available_parallelism().unwrap().get()
         };

@@ -3,7 +3,7 @@
 //! Each case gets a new service with the Etcd machine, whose replicas reach each other through [`relays`]. A client
 //! writes through a healthy replica. The result is the time from the fault until the end of its last slow write.
 //!
-//! No case slows a disk down, because that needs root.
+//! The cases with a slow disk need root and `strace`, and are left out otherwise.
 
 mod faults;
 mod load;
@@ -30,6 +30,8 @@ const OBSERVATION: Duration = Duration::from_secs(10);
 const MARGIN: Duration = Duration::from_millis(100);
 /// The delay of a slow link, in one direction.
 const LINK_DELAY: Duration = Duration::from_millis(400);
+/// The time that a slow disk takes for a sync.
+const SYNC_DELAY: Duration = Duration::from_millis(400);
 /// The time for which the followers are slow, and the goal for the failover after it.
 const SLOW_FOLLOWERS: Duration = Duration::from_secs(30);
 const FAILOVER_GOAL: Duration = Duration::from_secs(2);
@@ -44,6 +46,8 @@ enum Fault {
     SlowExecution,
     SlowLink,
     OneWayLinks,
+    SlowDisk,
+    HungDisk,
 }
 
 impl Fault {
@@ -53,6 +57,8 @@ impl Fault {
             Fault::SlowExecution => "executes on a busy core at the lowest priority",
             Fault::SlowLink => "sends with a delay of 0.4 s",
             Fault::OneWayLinks => "receives, but nothing that it sends arrives",
+            Fault::SlowDisk => "takes 0.4 s for each sync",
+            Fault::HungDisk => "finishes no sync",
         }
     }
 
@@ -90,7 +96,13 @@ pub(crate) fn measure(
     if SLOW_FOLLOWERS_CASE.starts_with(only) {
         rows.push(rig.fail_over_after_slow_followers()?);
     }
-    for fault in [Fault::ShortFreezes, Fault::SlowExecution, Fault::SlowLink, Fault::OneWayLinks] {
+    let mut faults = vec![Fault::ShortFreezes, Fault::SlowExecution, Fault::SlowLink, Fault::OneWayLinks];
+    if faults::can_delay_syncs() {
+        faults.extend([Fault::SlowDisk, Fault::HungDisk]);
+    } else {
+        eprintln!("no case slows a disk down, because that needs root and strace");
+    }
+    for fault in faults {
         for (victim, hits_leader) in [("the leader", true), ("a follower", false)] {
             let case = format!("{victim} {}", fault.description());
             if case.starts_with(only) {
@@ -139,6 +151,10 @@ impl Rig<'_> {
                     let delay = if fault == Fault::SlowLink { LINK_DELAY } else { 2 * duration };
                     relays.delay(index, delay);
                     observe()
+                }
+                Fault::SlowDisk | Fault::HungDisk => {
+                    let delay = if fault == Fault::SlowDisk { SYNC_DELAY } else { 2 * duration };
+                    faults::with_delayed_syncs(process, delay, self.folder, observe)?
                 }
             };
             system.check(self.interrupted)?;
