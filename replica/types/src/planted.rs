@@ -117,6 +117,7 @@ pub const BUGS: &[Bug] = &[
     bug("agreement-forgotten", "a restart forgets which snapshots are agreed", "Alagappan et al., 2018"),
     bug("unagreed-snapshot-replaces-blocks", "any snapshot stands in for lost blocks", "Alagappan et al., 2018"),
     byzantine_bug("lost-ballots-overlooked", "a gap after the last decision is ignored", "counterexample corrupt-tail"),
+    byzantine_bug("flipped-ballot-kept", "a flipped bit in the latest ballots stays", "Alagappan et al., 2018"),
     bug("past-believed", "a recycled segment's old contents are accepted", "counterexample recycled-segment"),
     bug("chunk-unchecked", "a snapshot chunk is used without verifying its digest", "Ganesan et al., 2017"),
     bug("promise-cut-off", "log compaction discards the hard state", "counterexample corrupt-tail"),

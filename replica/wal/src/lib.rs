@@ -123,7 +123,7 @@
 //!
 //! If a batch is corrupt, a caller that can fetch records from elsewhere opens the log with [`Wal::open_damaged`],
 //! which keeps every intact record and reports each [`Gap`]. If even the end of the log is lost, the caller first
-//! truncates it with [`truncate_at`].
+//! truncates it with [`truncate_at`]. For records that exist nowhere else, it can try [`BatchPlace::correct`].
 
 // Normal builds depend on no other Lockstep crate, so they need their own `planted!`.
 #[cfg(planted)]
@@ -136,6 +136,7 @@ macro_rules! planted {
     };
 }
 
+mod correction;
 mod disk;
 mod error;
 mod file;
@@ -155,6 +156,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+pub use correction::{BatchPlace, CORRECTED_PAYLOAD_MAX};
 pub use disk::{Disk, FileId, is_unreadable};
 pub use error::{CommitError, DiskError, Fault, IoFailure, OpenError, PrepareError, ReadError};
 pub use file::FileDisk;

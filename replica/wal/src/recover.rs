@@ -131,6 +131,9 @@ pub trait Replay {
     /// Takes a damaged place between two records. Only [`Wal::open_damaged`](crate::Wal::open_damaged) and
     /// [`read_damaged`] report any.
     fn gap(&mut self, _gap: Gap) {}
+
+    /// Takes the place of a damaged batch, after its records and its gaps. A place that is not proven is left out.
+    fn damaged_batch(&mut self, _place: crate::BatchPlace) {}
 }
 
 impl<F: FnMut(RecoveredRecord) + ?Sized> Replay for &mut F {

@@ -3,6 +3,7 @@
 //! The ordinary way is tried first, because it is the cheapest. If that finds damage, the log is read again for every
 //! intact block. The replica then either has its whole chain after all, or starts [log recovery](crate::log::recovery).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use lockstep_consensus::Recovered;
@@ -110,10 +111,7 @@ impl<D: Disk> LogOpener<'_, D> {
     ) -> Result<OpenedLog<D>, LogError> {
         let disk = &**self.disk;
         let mut damage = Vec::new();
-        let log = self.read_to_the_end(&mut target, &mut damage)?;
-        let is_reported = |found: &Damage| damage.iter().any(|earlier| earlier.file == found.file);
-        let unreported: Vec<Damage> = log.damage().filter(|found| !is_reported(found)).collect();
-        damage.extend(unreported);
+        let log = self.read_corrected(&mut target, &mut damage)?;
 
         // A replica without peers would wait for a lost block for ever, so it reports the damage and stops instead.
         let is_sole_copy = target.is_none() && !log.has_peers();
@@ -152,6 +150,25 @@ impl<D: Disk> LogOpener<'_, D> {
             target.finish_truncation(disk)?;
         }
         Ok(OpenedLog { log, recovered, peer_records, is_recovering, damage })
+    }
+
+    /// Reads the log, and again after each correction of its latest records. Adds all that was damaged to `damage`.
+    fn read_corrected(
+        &self,
+        target: &mut Option<RecoveryTarget>,
+        damage: &mut Vec<Damage>,
+    ) -> Result<DamagedLog<D>, LogError> {
+        let mut tried = BTreeSet::new();
+        loop {
+            let log = self.read_to_the_end(target, damage)?;
+            let is_reported = |found: &Damage| damage.iter().any(|earlier| earlier.file == found.file);
+            let unreported: Vec<Damage> = log.damage().filter(|found| !is_reported(found)).collect();
+            damage.extend(unreported);
+            // A recovery has settled which records count, and the log may have gone on without the others.
+            if target.is_some() || !log.correct_latest_records(&mut tried)? {
+                return Ok(log);
+            }
+        }
     }
 
     /// Reads the log. If its end is lost, starts a recovery, and truncates the log until it can be read.

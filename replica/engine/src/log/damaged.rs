@@ -17,7 +17,7 @@ use lockstep_types::codec::Reader;
 use lockstep_types::{
     Block, BlockHeader, BlockRef, DecodeError, Digest, FaultModel, Genesis, Height, ReplicaId, planted,
 };
-use lockstep_wal::{Disk, Gap, Location, Loss, Options, RecoveredRecord, Wal, segment_file};
+use lockstep_wal::{BatchPlace, Disk, Gap, Location, Loss, OpenError, Options, RecoveredRecord, Wal, segment_file};
 
 use super::base::Candidate;
 use super::certified::{Certified, read_commit};
@@ -74,6 +74,8 @@ struct Findings {
     /// In the Byzantine model, the blocks that wait for their commit records.
     undecided: BTreeMap<Digest, (BlockHeader, Location)>,
     tail: TailScan,
+    /// The damaged batches from that of the last intact decision on.
+    latest_damage: Vec<BatchPlace>,
     /// The first gap of each segment.
     gaps: BTreeMap<u64, Gap>,
     damaged_copies: Vec<Damage>,
@@ -133,6 +135,9 @@ impl lockstep_wal::Replay for DamagedReplay<'_> {
         if self.error.is_some() {
             return;
         }
+        if matches!(record.kind, COMMIT | BASE) {
+            self.found.latest_damage.clear();
+        }
         // Without any base, this only validates the record and collects what Byzantine consensus needs.
         let replayed = self.certified.replay(&record, self.genesis, &mut []);
         let added = replayed.and_then(|()| self.found.add_record(&record).map_err(|error| error.to_string()));
@@ -162,6 +167,10 @@ impl lockstep_wal::Replay for DamagedReplay<'_> {
         if is_in_header(first) {
             *first = gap;
         }
+    }
+
+    fn damaged_batch(&mut self, place: BatchPlace) {
+        self.found.latest_damage.push(place);
     }
 }
 
@@ -211,6 +220,26 @@ impl<D: Disk> DamagedLog<D> {
     pub fn damage(&self) -> impl Iterator<Item = Damage> {
         let segments = self.found.gaps.values().map(|gap| Damage::new(segment_file(gap.segment), describe(gap)));
         segments.chain(self.found.damaged_copies.iter().cloned())
+    }
+
+    /// Corrects flipped bits in what a Byzantine voter has written since its last intact decision. No peer can replace
+    /// those records: a voter that has lost a ballot must stay silent, and more than f silent voters stop the service.
+    ///
+    /// Returns true if the log must be read again. It skips the batches in `tried`, and adds the others to it.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn correct_latest_records(&self, tried: &mut BTreeSet<BatchPlace>) -> Result<bool, LogError> {
+        if self.model != FaultModel::Byzantine || planted!("flipped-ballot-kept") {
+            return Ok(false);
+        }
+        let mut has_corrected = false;
+        for place in &self.found.latest_damage {
+            if tried.insert(*place) {
+                has_corrected |= place.correct(&*self.wal.disk, &self.wal.id).map_err(OpenError::from)?;
+            }
+        }
+        Ok(has_corrected)
     }
 
     /// Returns whether the service had other members when this replica last wrote to its log.

@@ -37,14 +37,14 @@ fn lock(group: &mut Group, session: &mut Session) {
     group.run_for_ms(50);
 }
 
-/// Restarts all replicas, with one bit of `value` flipped in the logs of r1 and r2.
+/// Restarts all replicas, with one byte of `value` inverted in the logs of r1 and r2.
 fn restart_with_damage(group: &mut Group, value: &str) {
     (1..=4).for_each(|number| group.down(number));
     for number in 1..=2 {
         let file = group.folder(number).join(lockstep_wal::segment_file(1));
         let mut bytes = fs::read(&file).unwrap();
         let at = bytes.windows(value.len()).position(|window| window == value.as_bytes()).unwrap();
-        bytes[at] ^= 1;
+        bytes[at] ^= 0xff;
         fs::write(file, bytes).unwrap();
     }
     group.byzantine.drops = None;
@@ -130,4 +130,38 @@ fn voters_whose_latest_ballots_are_damaged_stay_silent() {
     group.run_for_ms(2_000);
     assert!(is_silent(&group));
     assert_eq!(group.status(3).not_ready_code, Some(NotReadyCode::NoLeader), "the others are no quorum");
+}
+
+/// Restarts all replicas with one flipped bit in each log. `choose` gets the replica's number and the offsets of the
+/// nonzero bytes in its last batch.
+fn restart_with_flipped_bit(group: &mut Group, choose: impl Fn(u32, &[usize]) -> usize) {
+    (1..=4).for_each(|number| group.down(number));
+    for number in 1..=4 {
+        let file = group.folder(number).join(lockstep_wal::segment_file(1));
+        let mut bytes = fs::read(&file).unwrap();
+        let last_batch = bytes.chunks_mut(4096).rfind(|block| block.starts_with(b"LSTEPBAT")).unwrap();
+        let written: Vec<usize> = (0..last_batch.len()).filter(|at| last_batch[*at] != 0).collect();
+        last_batch[choose(number, &written)] ^= 0x10;
+        fs::write(file, bytes).unwrap();
+    }
+    group.byzantine.drops = None;
+    (1..=4).for_each(|number| group.up(number));
+}
+
+#[test]
+fn flipped_bit_in_the_latest_ballots_of_every_voter_does_not_stop_the_service() {
+    for from_end in [1, 30, 60, 90, 120, 150] {
+        let (mut group, mut session) = start();
+        lock(&mut group, &mut session);
+        restart_with_flipped_bit(&mut group, |number, written| written[written.len() - from_end - number as usize]);
+        assert_eq!(group.version(3), 4, "{from_end} bytes from the end");
+    }
+}
+
+#[test]
+fn flipped_bit_in_the_last_certificate_of_every_voter_does_not_stop_the_service() {
+    let (mut group, _) = start();
+    restart_with_flipped_bit(&mut group, |_, written| written[written.len() - 1]);
+    assert!(!has_saved_ballots(&group));
+    assert_eq!(group.version(3), 3);
 }

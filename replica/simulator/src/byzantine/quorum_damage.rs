@@ -1,7 +1,7 @@
 //! Damages the files of all correct replicas [at once](crate::damage), which is far more than f.
 //!
-//! Each needed piece keeps one copy, and a quorum of correct voters keeps its latest ballots. The service must
-//! therefore pass all the usual checks, while the faulty replicas carry on.
+//! Each needed piece keeps one copy, and a quorum of correct voters keeps its latest ballots, but for one flipped
+//! bit. The service must therefore pass all the usual checks, while the faulty replicas carry on.
 
 use lockstep_wal::WalId;
 

@@ -80,6 +80,8 @@ pub(crate) struct Holdings {
     pub(super) last_segments: BTreeMap<String, u64>,
     /// The places that a Byzantine voter needs in order to know its latest ballots.
     pub(super) ballots: Vec<Place>,
+    /// The records that are too large for the correction of a flipped bit.
+    pub(super) large_records: Vec<Place>,
     /// The files that are stored twice.
     pub(super) pairs: Vec<[String; 2]>,
 }
@@ -140,6 +142,7 @@ impl Holdings {
         // A power cut can also tear the marker, whose metadata reaches into a second sector.
         let has_last_marker = slot[8..16] == last_seq.to_le_bytes() && slot[MARKER..].starts_with(&last_metadata);
 
+        let is_large = |record: &&RecoveredRecord| record.payload.len() > lockstep_wal::CORRECTED_PAYLOAD_MAX;
         let originals = files.iter().filter_map(|file| file.strip_suffix(".copy"));
         let pairs = originals.map(|file| [file.to_owned(), format!("{file}.copy")]).collect();
         Some(Holdings {
@@ -150,6 +153,7 @@ impl Holdings {
             head,
             has_last_marker,
             ballots: find_ballots(&records),
+            large_records: records.iter().filter(is_large).map(Place::of_record).collect(),
             first_segment: Place::of_record(&records[0]).file,
             last_batch,
             last_segments,

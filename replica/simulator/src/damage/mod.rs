@@ -30,6 +30,8 @@ const AIMED_PERCENT: u64 = 50;
 
 /// The percentage of runs that also try to damage every copy of every piece, or of every chunk.
 const THOROUGH_PERCENT: u64 = 50;
+/// The percentage of Byzantine runs that instead flip one bit in the latest ballots of each replica.
+const BALLOTS_PERCENT: u64 = 20;
 
 /// A replica whose disk is at rest and may be damaged.
 pub(crate) struct Victim<'a> {
@@ -94,8 +96,13 @@ pub(crate) fn damage_all<'a>(
     random: &mut Random,
 ) -> Option<Outcome> {
     let way_back = WayBack::choose(victims, quorum_size, random)?;
+    let mut drawn = draw_injuries(victims, &way_back, random);
+    if model == FaultModel::Byzantine && random.percent(BALLOTS_PERCENT) {
+        let in_ballots = victims.iter().filter_map(|victim| Some((victim, draw_flip_in_ballots(victim, random)?)));
+        drawn = in_ballots.collect();
+    }
     let mut injuries: Vec<Injury> = Vec::new();
-    for (victim, injury) in draw_injuries(victims, &way_back, random) {
+    for (victim, injury) in drawn {
         injuries.push(injury);
         let is_allowed = is_detectable(victim, &injuries)
             && (may_exceed || way_back.is_open(victims, model, &injuries))
@@ -175,8 +182,7 @@ impl WayBack {
         let mut intact: BTreeMap<Piece, usize> = BTreeMap::new();
         for victim in victims.iter().filter(|victim| victim.will_run) {
             let has_lost_end = may_have_lost_end(victim, injuries);
-            let has_lost_ballots = model == FaultModel::Byzantine
-                && victim.holdings.ballots.iter().any(|place| is_hit(victim, place, injuries));
+            let has_lost_ballots = model == FaultModel::Byzantine && may_have_lost_ballots(victim, injuries);
             if self.quorum.contains(&victim.host) && (has_lost_end || has_lost_ballots) {
                 return false;
             }
@@ -205,6 +211,21 @@ impl WayBack {
 
 fn is_hit(victim: &Victim<'_>, place: &Place, injuries: &[Injury]) -> bool {
     injuries.iter().any(|injury| injury.host == victim.host && injury.hits(place))
+}
+
+/// Returns whether a Byzantine voter's latest ballots have more damage than one flipped bit in a small record.
+fn may_have_lost_ballots(victim: &Victim<'_>, injuries: &[Injury]) -> bool {
+    let Holdings { ballots, large_records, .. } = &victim.holdings;
+    if !ballots.iter().any(|place| is_hit(victim, place, injuries)) {
+        return false;
+    }
+    // Other damage to the same segment can hide where the batch with the flipped bit starts.
+    let is_nearby = |hit: &&Injury| hit.host == victim.host && ballots.iter().any(|place| place.file == hit.file);
+    let nearby: Vec<&Injury> = injuries.iter().filter(is_nearby).collect();
+    match nearby[..] {
+        [only @ Injury { harm: Harm::FlipBit { .. }, .. }] => large_records.iter().any(|record| only.hits(record)),
+        _ => true,
+    }
 }
 
 /// Returns whether a replica may be unable to tell where its log ended.
@@ -287,6 +308,18 @@ fn draw_injuries<'a>(
         }
     }
     drawn
+}
+
+/// Draws a flipped bit in the first bytes of a place that holds the latest ballots. Most of the rest is padding.
+fn draw_flip_in_ballots(victim: &Victim<'_>, random: &mut Random) -> Option<Injury> {
+    let places: Vec<&Place> = victim.holdings.ballots.iter().filter(|place| !place.bytes.is_empty()).collect();
+    if places.is_empty() {
+        return None;
+    }
+    let Place { file, bytes } = random.pick(&places);
+    let last = bytes.end.min(bytes.start + 1024) - 1;
+    let harm = Harm::FlipBit { at: random.between(bytes.start, last), bit: random.below(8) as u8 };
+    Some(Injury { host: victim.host, file: file.clone(), harm })
 }
 
 /// Draws a harm for some file of the victim.

@@ -16,7 +16,7 @@ use super::{Gap, Loss};
 use crate::error::IoFailure;
 use crate::format::{self, BATCH, BLOCK, BatchHeader, FRAME, Frame, RecordSpan, segment_name};
 use crate::recover::Replay;
-use crate::{BatchSeq, Disk, Location, RecoveredRecord, WalId};
+use crate::{BatchPlace, BatchSeq, Disk, Location, RecoveredRecord, WalId};
 
 /// The most bytes that are held in memory at a time. It is above the largest batch of a replica.
 const WINDOW_BYTES: u64 = 16 << 20;
@@ -56,11 +56,15 @@ pub(super) fn salvage<D: Disk>(
     while offset < range.offsets.end {
         let bytes = read_until_next_header(disk, id, range, offset)?;
         let batch = DamagedBatch { id, range, offset, bytes };
-        if !batch.follow_frames(is_proven, replay) {
+        let has_known_frames = batch.follow_frames(is_proven, replay);
+        if !has_known_frames {
             batch.search(replay);
-            // The next header may lie inside this batch.
-            is_proven = false;
         }
+        if is_proven {
+            replay.damaged_batch(BatchPlace { segment: range.segment, offset, len: batch.bytes.len() });
+        }
+        // After a search, the next header may lie inside this batch.
+        is_proven &= has_known_frames;
         offset += batch.bytes.len() as u64;
     }
     Ok(())
