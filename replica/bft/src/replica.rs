@@ -339,7 +339,9 @@ impl Replica {
         if self.voting.height > self.lost_through {
             return;
         }
-        let mut heads: Vec<Height> = self.peers.live_voters(self.config(), self.now).map(|it| it.head).collect();
+        // A voter that is recovering too may have lost blocks, so its head can be far below the heights of its votes.
+        let intact_voters = self.peers.live_voters(self.config(), self.now).filter(|status| !status.wants_block);
+        let mut heads: Vec<Height> = intact_voters.map(|status| status.head).collect();
         heads.sort_unstable();
         if let Some(highest) = heads.get(self.config().quorum() - 1) {
             let changed_at = self.history.changes_from(Epoch::FIRST).last().map(|change| change.header.height);
