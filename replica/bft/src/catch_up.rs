@@ -9,7 +9,7 @@
 
 use lockstep_consensus::{Chain, Moment, RestoredBlocks};
 use lockstep_proof::{CertifiedBlock, EpochChange, ProofError, Verified};
-use lockstep_types::{BlockRef, Configuration, Height, LogTime, Slot};
+use lockstep_types::{BlockRef, Configuration, Epoch, Height, LogTime, Slot};
 
 use crate::journal::Note;
 use crate::peers::Peer;
@@ -50,16 +50,32 @@ impl Replica {
     pub(crate) fn on_status(&mut self, from: Slot, status: Status) {
         let Some(peer) = self.peers.get_mut(from) else { return };
         let is_new = peer.status.replace(status).is_none();
-        let changes = self.history.changes_from(status.epoch);
-        if !changes.is_empty() && self.now >= peer.epochs_at {
-            peer.epochs_at = self.now.plus(self.options.timeout);
-            self.send(from, Message::Epochs(changes[..changes.len().min(EPOCHS_MAX)].to_vec()));
-        }
+        self.send_epochs(from, status.epoch);
         // The peer has connected, and may have restarted.
         if is_new {
             self.resend(from);
             let evidence: Vec<_> = self.evidence().map(|evidence| Message::Evidence(Box::new(*evidence))).collect();
             evidence.into_iter().for_each(|message| self.send(from, message));
+        }
+    }
+
+    /// Sends a peer the changes from its newest `epoch` on, unless it has just been sent some.
+    fn send_epochs(&mut self, to: Slot, epoch: Epoch) {
+        let Some(peer) = self.peers.get_mut(to).filter(|peer| self.now >= peer.epochs_at) else { return };
+        let changes = self.history.changes_from(epoch);
+        let messages: Vec<Message> = if changes.is_empty() {
+            // Damage may have left a gap in every replica's history, and no later certificate can be checked without
+            // it. A peer that accepts a change passes it on to all. An imitation spoils only its own message.
+            let offered = self.detached_epochs.iter().filter(|change| change.header.epoch == epoch);
+            offered.map(|change| Message::Epochs(vec![change.clone()])).collect()
+        } else {
+            vec![Message::Epochs(changes[..changes.len().min(EPOCHS_MAX)].to_vec())]
+        };
+        if !messages.is_empty() {
+            peer.epochs_at = self.now.plus(self.options.timeout);
+        }
+        for message in messages {
+            self.send(to, message);
         }
     }
 

@@ -98,6 +98,8 @@ pub struct Recovered {
     /// The highest height that has a journal, and its entries by index.
     journal: (Height, BTreeMap<u32, Entry>),
     pub(crate) epochs: BTreeMap<Epoch, EpochChange>,
+    /// Membership changes from a damaged log. They may be imitations inside users' values.
+    pub unproven_epochs: Vec<EpochChange>,
     pub(crate) evidence: Vec<Evidence>,
     pub(crate) level: FeatureLevel,
     /// The candidates that no commit record has followed.
@@ -132,6 +134,13 @@ impl Recovered {
     /// Returns the height of a note that is not history. Once that height is decided, a start does not need the note.
     pub fn journal_height(note: &[u8]) -> Option<Height> {
         Reader::new(note.strip_prefix(&[ENTRY_TAG])?).height("journal height").ok()
+    }
+
+    /// Takes the membership change, if any, from what may be an imitation of a [`Record::Note`].
+    pub fn unproven_note(&mut self, bytes: Bytes) {
+        if let Ok(Note::Epoch(change)) = Note::decode(bytes) {
+            self.unproven_epochs.push(change);
+        }
     }
 
     /// Replays a [`Record::Note`].

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use lockstep_consensus::{Chain, Moment, RecordSeq};
-use lockstep_proof::{AdminPin, Evidence, Frame, History, PublicKey, Signer, Verified};
+use lockstep_proof::{AdminPin, EpochChange, Evidence, Frame, History, PublicKey, Signer, Verified};
 use lockstep_types::council::Mandate;
 use lockstep_types::limits::BLOCK_BYTES_MAX;
 use lockstep_types::{Epoch, Genesis, Height, LogTime, ReplicaId, ServiceId, Slot};
@@ -77,6 +77,8 @@ pub struct Replica {
     pub(crate) chain: Chain,
     /// The proven configurations, which may be newer than the chain's.
     pub(crate) history: History,
+    /// The changes that a damaged log had above a gap in the history. They count only once a peer has verified them.
+    pub(crate) detached_epochs: Vec<EpochChange>,
     pub(crate) voting: Voting,
     /// The ballots of the previous height, against which late ones are compared.
     pub(crate) previous: Ballots,
@@ -125,6 +127,9 @@ impl Replica {
         let mut history = History::new(genesis);
         // After damage to the log, the changes may have a gap. Peers supply the rest.
         let _ = recovered.epochs.values().try_for_each(|change| history.extend(change).map(drop));
+        let logged_epochs = recovered.epochs.values().chain(&recovered.unproven_epochs);
+        let is_detached = |change: &&EpochChange| change.header.epoch >= history.newest().epoch();
+        let detached_epochs = logged_epochs.filter(is_detached).cloned().collect();
         let head = chain.head().height;
         let incomplete = recovered.incomplete_through();
         let is_founder = head == Height::ZERO && recovered.damage.is_none() && chain.newest().voter(me).is_some();
@@ -148,6 +153,7 @@ impl Replica {
             voting: Voting::new(now, head.next(), chain.newest(), me, proposer::proposer(&chain, 0)),
             chain,
             history,
+            detached_epochs,
             previous: Ballots::default(),
             evidence: recovered.evidence.iter().map(|evidence| (evidence.offender(), *evidence)).collect(),
             mempool: Mempool::new(now, options.timeout),

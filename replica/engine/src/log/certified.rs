@@ -35,7 +35,7 @@ pub(super) struct Certified {
     /// The certificates that are not durable yet, with their records.
     unsynced: VecDeque<(RecordSeq, Height, Certificate)>,
     /// What startup has read for consensus.
-    recovered: lockstep_bft::Recovered,
+    pub recovered: lockstep_bft::Recovered,
     /// The headers of the undecided candidates that startup has read.
     replayed_headers: BTreeMap<Digest, BlockHeader>,
     /// The last segment in which startup has read each note of the history.

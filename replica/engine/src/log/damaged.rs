@@ -13,6 +13,7 @@ use std::io;
 use std::sync::Arc;
 
 use lockstep_consensus::Recovered;
+use lockstep_proof::EpochChange;
 use lockstep_types::codec::Reader;
 use lockstep_types::{
     Block, BlockHeader, BlockRef, DecodeError, Digest, FaultModel, Genesis, Height, ReplicaId, planted,
@@ -24,7 +25,7 @@ use super::certified::{Certified, read_commit};
 use super::copies::{BlockCopy, BlockId};
 use super::detached::{Detached, Records, Stored, id_of};
 use super::open::OpenWal;
-use super::records::{BASE, BLOCK, CANDIDATE, COMMIT, read_reference};
+use super::records::{BASE, BLOCK, CANDIDATE, COMMIT, NOTE, read_reference};
 use super::recovery::{self, RecoveryTarget};
 use super::tail::TailScan;
 use super::{BlockPlaces, Log, LogError, wal_id};
@@ -73,6 +74,8 @@ struct Findings {
     installed: BTreeSet<BlockRef>,
     /// In the Byzantine model, the blocks that wait for their commit records.
     undecided: BTreeMap<Digest, (BlockHeader, Location)>,
+    /// The membership changes that those blocks make. Their notes may be lost.
+    epoch_changes: Vec<EpochChange>,
     tail: TailScan,
     /// The damaged batches from that of the last intact decision on.
     latest_damage: Vec<BatchPlace>,
@@ -94,10 +97,11 @@ impl Findings {
                 self.undecided.insert(block.hash(), (*block.header(), record.location));
             }
             COMMIT => {
-                let (decided, _) = read_commit(payload)?;
+                let (decided, certificate) = read_commit(payload)?;
                 let candidate = std::mem::take(&mut self.undecided).remove(&decided.hash);
                 if let Some((header, location)) = candidate {
                     self.add_block(decided, header, Records { block: location, commit: Some(record.location) });
+                    self.epoch_changes.extend(header.change.map(|_| EpochChange { header, certificate }));
                 }
             }
             BASE => _ = self.installed.insert(Reader::decode(payload, read_reference)?),
@@ -154,6 +158,9 @@ impl lockstep_wal::Replay for DamagedReplay<'_> {
             // An imitation need not decode.
             let _ = self.found.add_record(&record);
         }
+        if record.kind == NOTE {
+            self.certified.recovered.unproven_note(record.payload);
+        }
         self.found.tail.add_gap(Loss::Unknown);
     }
 
@@ -204,6 +211,7 @@ impl<D: Disk> DamagedLog<D> {
         if let Some(error) = replay.error {
             return Err(error);
         }
+        replay.certified.recovered.unproven_epochs.append(&mut replay.found.epoch_changes);
         let wal = OpenWal::new(disk, id, options, (wal, recovery), replay.certified, replay.records)?;
 
         let mut found = replay.found;

@@ -4,11 +4,12 @@ use std::fs;
 
 use lockstep_bft::Message;
 use lockstep_engine::EngineOptions;
-use lockstep_types::NotReadyCode;
+use lockstep_proof::Encoding;
 use lockstep_types::kv::KvRequest;
+use lockstep_types::{Change, Epoch, NotReadyCode};
 
 use crate::byzantine::has_precommit;
-use crate::group::byzantine::{ADMIN, Session, put};
+use crate::group::byzantine::{ADMIN, Session, put, signer};
 use crate::group::{Group, slot};
 
 const OLD: &str = "the value in an old block";
@@ -37,15 +38,20 @@ fn lock(group: &mut Group, session: &mut Session) {
     group.run_for_ms(50);
 }
 
+/// Inverts the first byte of `contents` in the log of a stopped replica.
+fn damage(group: &Group, number: u32, contents: &[u8]) {
+    let file = group.folder(number).join(lockstep_wal::segment_file(1));
+    let mut bytes = fs::read(&file).unwrap();
+    let at = bytes.windows(contents.len()).position(|window| window == contents).unwrap();
+    bytes[at] ^= 0xff;
+    fs::write(file, bytes).unwrap();
+}
+
 /// Restarts all replicas, with one byte of `value` inverted in the logs of r1 and r2.
 fn restart_with_damage(group: &mut Group, value: &str) {
     (1..=4).for_each(|number| group.down(number));
     for number in 1..=2 {
-        let file = group.folder(number).join(lockstep_wal::segment_file(1));
-        let mut bytes = fs::read(&file).unwrap();
-        let at = bytes.windows(value.len()).position(|window| window == value.as_bytes()).unwrap();
-        bytes[at] ^= 0xff;
-        fs::write(file, bytes).unwrap();
+        damage(group, number, value.as_bytes());
     }
     group.byzantine.drops = None;
     (1..=4).for_each(|number| group.up(number));
@@ -164,4 +170,29 @@ fn flipped_bit_in_the_last_certificate_of_every_voter_does_not_stop_the_service(
     restart_with_flipped_bit(&mut group, |_, written| written[written.len() - 1]);
     assert!(!has_saved_ballots(&group));
     assert_eq!(group.version(3), 3);
+}
+
+#[test]
+fn blocks_are_repaired_although_every_voter_has_lost_its_note_of_a_membership_change() {
+    let wal = lockstep_wal::Options { segment_bytes: 1 << 20 };
+    let mut group = Group::byzantine(EngineOptions { wal, block_bytes: 32 << 10, ..EngineOptions::default() });
+    let mut session = group.open_session(1, ADMIN);
+    group.signed_change(1, Change::AddStandby { replica: signer(5).public_key().replica_id() });
+    let values = ["the first value", "the second value", "the third value"];
+    for value in values {
+        group.signed(1, ADMIN, session.next(marked(value))).unwrap();
+    }
+    group.run_for_ms(50);
+
+    // No chain reaches the second value, so each voter needs a block whose certificate is of the second epoch.
+    let notes = [1, 2, 3, 4].map(|number| group.history(number).changes_from(Epoch::FIRST)[0].encode());
+    (1..=4).for_each(|number| group.down(number));
+    for (number, note) in (1..=4).zip(notes) {
+        damage(&group, number, &note);
+        let lost = if number <= 2 { vec![values[0], values[2]] } else { vec![values[1]] };
+        lost.into_iter().for_each(|value| damage(&group, number, value.as_bytes()));
+    }
+    (1..=4).for_each(|number| group.up(number));
+    assert_eq!(group.version(1), 3);
+    assert_eq!(group.history(4).newest().epoch(), Epoch::new(2));
 }

@@ -46,7 +46,9 @@ impl World {
 
     fn start_engine(&mut self, host: usize) -> Result<Engine<SimDisk>, StartError> {
         let (host, plan) = (&self.hosts[host], &self.plan);
-        let identity = Identity::start(&*host.disk, [0; 16])?;
+        // A replica on a restored volume repeats a boot count, so only this value tells its starts apart.
+        let unique = u128::from(self.now).to_be_bytes();
+        let identity = Identity::start(&*host.disk, unique)?;
         // A faulty replica may execute blocks that no correct one has decided yet.
         let timers = if host.is_correct() { self.timers.clone() } else { Timers::default() };
         let options = EngineOptions {
