@@ -4,9 +4,11 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::time::{Duration, Instant};
 
+use lockstep_types::{Change, Slot};
 use lockstep_wire::{Warning, WarningKind};
 
 use crate::admin::metrics;
+use crate::members::{add, change};
 use crate::service::{Replica, Service, eventually};
 
 #[tokio::test]
@@ -38,6 +40,34 @@ async fn damaged_log_is_reported_and_recovered_from_peers() {
     let page = metrics(&service.replicas[leader]).await;
     assert!(page.contains("\nlockstep_log_repairs_total 0\n"), "{page}");
     assert!(page.contains("\nlockstep_damaged_files_total 0\n"), "{page}");
+}
+
+#[tokio::test]
+async fn replicas_repair_each_other_although_the_damage_hides_the_change_that_added_one() {
+    let mut service = Service::bootstrapped(3).await;
+    let leader = service.leader().await;
+    let (absent, replaced) = ((leader + 1) % 3, (leader + 2) % 3);
+    for index in 0..10 {
+        service.replicas[leader].put(&format!("key-{index}"), "value").await.expect("a quorum is up");
+    }
+    let configuration = service.genesis.as_ref().expect("the service is bootstrapped").configuration();
+    let old_slot: Slot = configuration.slot_of(service.replicas[replaced].up().await.replica).expect("a voter");
+    let newcomer = service.newcomer();
+    service.replicas[newcomer].start();
+    let slot = add(&service, newcomer).await;
+    change(&service, Change::Promote { slot }).await;
+    change(&service, Change::Remove { slot: old_slot }).await;
+
+    [leader, absent, replaced, newcomer].into_iter().for_each(|index| service.replicas[index].kill());
+    for (index, key) in [(leader, "key-3"), (newcomer, "key-6")] {
+        service.replicas[index].damage_log(key);
+        service.replicas[index].start();
+    }
+    for index in 0..10 {
+        let key = format!("key-{index}");
+        let found = eventually("the service is back", || async { service.replicas[leader].get(&key).await.ok() }).await;
+        assert_eq!(found.as_deref(), Some("value"));
+    }
 }
 
 #[tokio::test]

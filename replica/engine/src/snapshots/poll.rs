@@ -211,7 +211,8 @@ impl Snapshots {
     ) {
         let damaged = self.catalog.damaged_chunks();
         let is_busy = self.repairer.is_running() || self.writer.is_busy();
-        if damaged.is_empty() || health.halted || is_busy || self.catalog.offer(log_base).is_some() {
+        let is_state_suspect = health.halted && state.is_some();
+        if damaged.is_empty() || is_state_suspect || is_busy || self.catalog.offer(log_base).is_some() {
             return;
         }
         if !self.chunks.search.has_failed() {

@@ -1,7 +1,7 @@
 //! Schedules the repair of damaged chunks.
 //!
 //! A repair from the state encodes the whole state, so it is attempted only once per chunk. If the state no longer
-//! contains the chunk, the file is merely reread from time to time, in case the disk error was transient.
+//! contains the chunk or is suspect, the file is merely reread from time to time, in case the disk error was transient.
 
 use std::collections::BTreeSet;
 
@@ -47,16 +47,15 @@ impl Repairer {
         if let Some((_, unwritten)) = self.unwritten.take_if(|(retry_at, _)| now >= *retry_at) {
             self.attempted.retain(|chunk| !unwritten.contains(chunk));
         }
-        let method_for = |chunk: &Digest| match self.attempted.contains(chunk) {
-            true => RepairMethod::Reread,
-            false => RepairMethod::FromState,
-        };
-        let chunks: BTreeSet<Digest> = damaged.filter(|chunk| method_for(chunk) == method).collect();
+        let applies_to = |chunk: &Digest| method == RepairMethod::Reread || !self.attempted.contains(chunk);
+        let chunks: BTreeSet<Digest> = damaged.filter(applies_to).collect();
         if chunks.is_empty() {
             return None;
         }
         self.running = true;
-        self.attempted.extend(&chunks);
+        if method == RepairMethod::FromState {
+            self.attempted.extend(&chunks);
+        }
         Some(chunks)
     }
 

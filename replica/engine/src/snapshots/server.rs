@@ -141,6 +141,10 @@ impl Server {
     /// Records which snapshot a peer is fetching: the one whose manifest it requested last. If it got the manifest
     /// elsewhere, the oldest snapshot with the requested chunk is assumed.
     fn record_activity(&mut self, now: Moment, peer: Slot, digest: Digest, catalog: &Catalog) {
+        // Replicas that all lack a chunk ask each other for as long as they keep its snapshot.
+        if catalog.damaged_chunks().contains(&digest) {
+            return;
+        }
         let by_manifest = catalog.intact().find(|snapshot| snapshot.reference.manifest == digest);
         let height = by_manifest
             .map(|snapshot| snapshot.height())

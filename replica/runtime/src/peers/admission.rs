@@ -57,11 +57,13 @@ impl Admission {
         hello: &v1::PeerHello,
     ) -> Result<Slot, HelloError> {
         let claimed = Slot::new(hello.slot);
+        let highest_block_view = hello.holds.and_then(|holds| holds.view);
+        let has_had_blocks = highest_block_view.is_some_and(|view| view.round > 0);
         match (self, members.slot_of(service, replica)) {
             // The sender joined while this replica was behind. Refusing it could keep this replica from ever catching
             // up (counterexample "ambiguous-leader"). A Byzantine peer has to prove its epoch before its Hello instead.
             (Admission::Crash { .. }, Err(HelloError::NotMember { .. }))
-                if members.predate(claimed, Epoch::new(hello.epoch)) =>
+                if members.predate(claimed, Epoch::new(hello.epoch), has_had_blocks) =>
             {
                 Ok(claimed)
             }

@@ -51,9 +51,12 @@ impl Members {
     }
 
     /// Returns whether these members are too old to know who holds `slot` in the configuration of `epoch`.
-    pub fn predate(&self, slot: Slot, epoch: Epoch) -> bool {
+    ///
+    /// A damaged log can take the holder back to an epoch before the change that added it. That it `has_had_blocks`
+    /// then shows that it was added, because only members are sent any.
+    pub fn predate(&self, slot: Slot, epoch: Epoch, has_had_blocks: bool) -> bool {
         let (committed, next) = self.committed;
-        epoch > committed && slot >= next
+        slot >= next && (epoch > committed || has_had_blocks)
     }
 
     /// Returns the slot of a member.

@@ -30,6 +30,8 @@ const AIMED_PERCENT: u64 = 50;
 
 /// The percentage of runs that also try to damage every copy of every piece, or of every chunk.
 const THOROUGH_PERCENT: u64 = 50;
+/// The number of harms at which such a run stops drawing. Each is checked against all earlier ones, for every copy.
+const HARMS_MAX: usize = 600;
 /// The percentage of Byzantine runs that instead flip one bit in the latest ballots of each replica.
 const BALLOTS_PERCENT: u64 = 20;
 
@@ -55,7 +57,7 @@ pub(crate) struct Injury {
 impl Injury {
     fn hits(&self, place: &Place) -> bool {
         let damaged = self.harm.range();
-        self.file == place.file && damaged.start < place.bytes.end && place.bytes.start < damaged.end
+        damaged.start < place.bytes.end && place.bytes.start < damaged.end && self.file == place.file
     }
 }
 
@@ -296,7 +298,7 @@ fn draw_injuries<'a>(
         let hit = victim.holdings.copies.iter().filter(|copy| !only_chunks || matches!(copy.piece, Piece::Chunk(_)));
         places.extend(hit.map(|copy| (victim, &copy.places[0])));
     }
-    while !places.is_empty() {
+    while !places.is_empty() && drawn.len() < HARMS_MAX {
         let (victim, place) = places.swap_remove(random.below(places.len() as u64) as usize);
         let harm = Harm::FlipBit { at: place.bytes.end - 1, bit: random.below(8) as u8 };
         // A second flip of the same bit would undo the first.

@@ -45,6 +45,7 @@ impl World {
             host.hangs_until = 0;
             host.disk.heal();
         }
+        self.connect_after_damage()?;
         self.checkpoint_height = self.checkers.height();
         if self.may_stay_halted() {
             self.start_observation();

@@ -11,6 +11,8 @@ const TIMEOUTS_MAX: usize = 2;
 const JOBS_MAX: usize = 8;
 /// The number of chunks that a replica reads for its peers at a time.
 const CHUNKS_MAX: usize = 8;
+/// The number of pieces from peers that may wait to be stored: four chunks and four blocks.
+const REPAIRS_MAX: usize = 8;
 
 impl World {
     /// Checks the output of a poll that follows `events` input events.
@@ -40,7 +42,11 @@ impl World {
             "queues are bounded",
             "{me} starts a log write while another is in progress"
         );
-        let jobs = self.hosts[replica].jobs.len() + output.jobs.len();
+        let waiting = self.hosts[replica].jobs.iter().chain(&output.jobs);
+        let is_repair = |job: &&Job| matches!(job, Job::ReplaceChunk { .. } | Job::StoreBlock(_));
+        let repairs = waiting.clone().filter(is_repair).count();
+        require!(repairs <= REPAIRS_MAX, "queues are bounded", "{me} has {repairs} repaired pieces to store");
+        let jobs = waiting.count() - repairs;
         require!(jobs <= JOBS_MAX + CHUNKS_MAX, "queues are bounded", "{me} has {jobs} waiting jobs");
         Ok(())
     }

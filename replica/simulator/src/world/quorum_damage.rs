@@ -26,6 +26,23 @@ pub(super) enum QuorumDamage {
 }
 
 impl World {
+    /// Performs the handshakes between all running replicas, after the damage. Otherwise a first message does that. But
+    /// a real host dials every address, and a chain that has lost blocks may not name the replicas that can supply them.
+    pub(super) fn connect_after_damage(&mut self) -> Result<(), Violation> {
+        if self.quorum_damage == QuorumDamage::NotYet {
+            return Ok(());
+        }
+        let hosts = 0..self.hosts.len();
+        for (from, to) in hosts.clone().flat_map(|from| hosts.clone().map(move |to| (from, to))) {
+            let is_up = |replica: usize| matches!(self.hosts[replica].state, State::Up { .. });
+            let can_connect = from != to && is_up(from) && is_up(to) && self.is_member(from) && !self.cut[from][to];
+            if can_connect && self.accepts(to, from)? {
+                self.poll(to)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Stops all replicas and damages their disks, if the service is in a condition that the guarantee covers. With
     /// `may_keep_down`, a voter may stay down until the others have served every client.
     pub(super) fn damage_quorum(&mut self, may_keep_down: bool) -> Result<(), Violation> {

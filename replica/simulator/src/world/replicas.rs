@@ -365,7 +365,8 @@ impl World {
         self.trace.line(self.now, format_args!("{} is up", slot(replica)));
         self.count_start(replica, known);
         self.count_if(has_resumed, Kind::CheckpointOpened);
-        self.poll(replica)
+        self.poll(replica)?;
+        self.connect_after_damage()
     }
 
     /// Injects a crash: a power cut if `power` is set, otherwise a kill.
