@@ -80,11 +80,13 @@ pub(super) struct NoState {
 impl Halt {
     pub fn health(&self) -> StateHealth {
         match *self {
-            Halt::NoState(_) => StateHealth { halted: true, fenced: true, needs_snapshot: true, stuck: true },
+            Halt::NoState(_) => {
+                StateHealth { halted: true, fenced: true, needs_snapshot: true, stuck: true, has_no_state: true }
+            }
             Halt::Disputed(Dispute { fenced, stage, .. }) => {
                 let needs_snapshot = matches!(stage, Stage::Fetching { .. });
                 let stuck = fenced && (needs_snapshot || stage == Stage::Replayed);
-                StateHealth { halted: true, fenced, needs_snapshot, stuck }
+                StateHealth { halted: true, fenced, needs_snapshot, stuck, has_no_state: false }
             }
         }
     }

@@ -217,7 +217,14 @@ impl<D: Disk> Engine<D> {
                 let announcement = PeerMessage::Snapshots { kept, wants_reply: false, wants_snapshot: false };
                 self.on_peer_message(now, from, epoch, announcement);
             }
-            _ if !self.model.admits(now, from, epoch) => {}
+            _ if !self.model.admits(now, from, epoch) => {
+                // The sender may hold a snapshot that only this replica knows to be agreed.
+                if let (PeerMessage::Snapshots { wants_snapshot: true, .. }, Model::Crash(crash)) =
+                    (message, &self.model)
+                {
+                    self.snapshots.send_offer(from, &crash.consensus, out);
+                }
+            }
 
             PeerMessage::Snapshots { kept, wants_reply, wants_snapshot } => {
                 self.snapshots.on_announcement(from, kept, wants_reply, self.model.log_base(), out);

@@ -106,7 +106,9 @@ impl CopyCheck {
             return None;
         }
         let own_head = consensus.chain().at(durable)?.rank();
-        let mut heads = self.heads.iter().chain(&self.written).filter(|(peer, _)| !rolled_back.contains(peer));
+        // A removed member is in no quorum, and may report a rank that no block will ever reach.
+        let counts = |peer: &Slot| consensus.is_voter(*peer) && !rolled_back.contains(peer);
+        let mut heads = self.heads.iter().chain(&self.written).filter(|(peer, _)| counts(peer));
         let highest_vote = self.votes.values().copied().max().unwrap_or_default();
         heads.all(|(_, head)| *head <= own_head).then_some(highest_vote)
     }

@@ -160,6 +160,8 @@ pub(crate) struct StateHealth {
     pub needs_snapshot: bool,
     /// The replica is fenced and is not rebuilding from local data, so it can do without its old log.
     pub stuck: bool,
+    /// There is no state, so any intact local snapshot would help.
+    pub has_no_state: bool,
 }
 
 /// The snapshot component.

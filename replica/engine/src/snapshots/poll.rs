@@ -142,7 +142,11 @@ impl Snapshots {
         if executor.is_some() {
             self.start_repair(now, executor, health, consensus.log_base(), out);
         }
-        if self.base_fetch.poll_idle(now) && health.stuck && self.is_log_too_long(log) && self.may_give_up_pieces() {
+        if self.base_fetch.poll_idle(now)
+            && health.stuck
+            && self.is_log_too_long(log)
+            && self.may_give_up_pieces(health, consensus.log_base())
+        {
             self.fetch_base(now, consensus, out);
         }
     }
@@ -151,9 +155,11 @@ impl Snapshots {
     ///
     /// Whatever has damaged this replica may have hit the peers too, which announce a snapshot until they notice. The
     /// local pieces may then be the last intact ones. They stay until a whole snapshot has arrived, or space is short.
-    fn may_give_up_pieces(&self) -> bool {
+    fn may_give_up_pieces(&self, health: StateHealth, log_base: Height) -> bool {
         let may_have_damage = self.is_verifying || self.catalog.has_damaged_chunk() || self.catalog.has_lost_manifest();
-        !may_have_damage || self.catalog.is_disk_tight()
+        // The last chunk of a local snapshot has been repaired, and the state is about to be loaded from it.
+        let awaits_load = health.has_no_state && self.catalog.offer(log_base).is_some();
+        !(may_have_damage || awaits_load) || self.catalog.is_disk_tight()
     }
 
     /// Starts the next step of the snapshot that is being written, unless it must wait.
