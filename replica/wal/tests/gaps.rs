@@ -181,6 +181,18 @@ fn flipped_bit_in_a_batch_header_costs_nothing() {
 }
 
 #[test]
+fn misdirected_copy_of_a_small_batch_hides_no_record() {
+    let large = Batch { records: vec![(1, vec![1; SECTOR]), (2, vec![2; 64])], ..batch(1) };
+    for small in [batch(2), Batch { records: Vec::new(), ..batch(2) }] {
+        let batches = [large.clone(), small, batch(3)];
+        let image = log_of(&batches).killed();
+        let disk = changed(&image, FIRST, |file| file.copy_within(DATA_AT + BLOCK..DATA_AT + BLOCK + SECTOR, DATA_AT));
+        let opened = open_damaged(&disk, &batches).unwrap();
+        assert_eq!(opened.records, written(&batches)[1..]);
+    }
+}
+
+#[test]
 fn any_two_lost_sectors_leave_the_other_batches() {
     let (batches, image) = small_log();
     let sectors = |(name, file): (&String, &Arc<Vec<u8>>)| {

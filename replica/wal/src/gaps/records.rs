@@ -111,7 +111,8 @@ impl DamagedBatch<'_> {
         let is_proven = is_proven || (has_matching_digest && has_proven_digest);
         let records: Vec<Option<RecoveredRecord>> = spans.iter().map(|span| self.record_of(span)).collect();
         let is_complete = records.iter().all(Option::is_some);
-        if !is_complete && !has_matching_digest {
+        // Without a matching digest, only intact records show that the header was written for this position.
+        if !has_matching_digest && (!is_complete || records.is_empty()) {
             return false;
         }
         if is_complete {
@@ -130,14 +131,19 @@ impl DamagedBatch<'_> {
     /// Returns whether the frames match the batch digest, with the header as it is or with one bit of it flipped.
     fn find_matching_frames(&self, spans: &mut Vec<RecordSpan>) -> bool {
         let claimed = format::claimed_digest(&self.bytes);
-        if frames_of(&self.bytes, spans) == Some(claimed) {
+        // A misdirected or lost write leaves another batch here, which matches its own digest.
+        let mut matches = |bytes: &[u8]| {
+            let is_in_place = BatchHeader::decode(bytes, self.id, self.range.segment, self.offset).is_some();
+            is_in_place && frames_of(bytes, spans) == Some(claimed)
+        };
+        if matches(&self.bytes) {
             return true;
         }
         let mut bytes = self.bytes.to_vec();
         for at in 0..BATCH - size_of_val(&claimed) {
             for bit in 0..8 {
                 bytes[at] ^= 1 << bit;
-                if frames_of(&bytes, spans) == Some(claimed) {
+                if matches(&bytes) {
                     return true;
                 }
                 bytes[at] ^= 1 << bit;
