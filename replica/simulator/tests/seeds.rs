@@ -115,6 +115,14 @@ fn regression_seeds_pass() {
     run_all([2_063_057], Scenario::Short, &[]);
     // A follower becomes the leader during a slow task that outlasts the fault phase.
     run_all([2_103_420], Scenario::Short, &[]);
+    // A halted replica has the only snapshot, which a disk error has made unreadable for a moment.
+    run_all([121_782], Scenario::Short, &[]);
+    // Replicas ask each other for a chunk of an outdated snapshot that none of them has.
+    run_all([122_423], Scenario::Short, &[]);
+    // A replica without a state has the last intact copy of a chunk, and a peer announces a newer snapshot.
+    run_all([139_589], Scenario::Short, &[]);
+    // Copied directories hear from a removed member that has lost the end of its log.
+    run_all([159_547], Scenario::Short, &[]);
 }
 
 #[test]
