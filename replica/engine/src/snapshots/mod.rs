@@ -160,7 +160,7 @@ pub(crate) struct StateHealth {
     pub needs_snapshot: bool,
     /// The replica is fenced and is not rebuilding from local data, so it can do without its old log.
     pub stuck: bool,
-    /// There is no state, so any intact local snapshot would help.
+    /// The replica has no state. Any intact local snapshot would give it one.
     pub has_no_state: bool,
 }
 

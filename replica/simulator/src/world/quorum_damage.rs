@@ -27,7 +27,7 @@ pub(super) enum QuorumDamage {
 
 impl World {
     /// Performs the handshakes between all running replicas, after the damage. Otherwise a first message does that. But
-    /// a real host dials every address, and a chain that has lost blocks may not name the replicas that can supply them.
+    /// a real host dials every address, and a chain that has lost blocks may not name the replicas that have them.
     pub(super) fn connect_after_damage(&mut self) -> Result<(), Violation> {
         if self.quorum_damage == QuorumDamage::NotYet {
             return Ok(());
