@@ -111,7 +111,8 @@ pub const BUGS: &[Bug] = &[
     bug("fenced-serves-nothing", "a replica without a state withholds its intact chunks", "Alagappan et al., 2018"),
     bug("chunks-of-lost-manifest-swept", "the chunks of a damaged manifest are removed", "Alagappan et al., 2018")
         .directed("chunks_outlive_their_lost_manifests"),
-    bug("repaired-head-unrecorded", "a recovery ends before the log has its repaired head", "vote-after-log-loss"),
+    bug("repaired-head-unrecorded", "a recovery ends before the log has its repaired head", "vote-after-log-loss")
+        .directed("repair_that_a_restart_completes_records_its_head"),
     bug("chunk-not-fetched", "a damaged chunk is not requested from the peers", "Ganesan et al., 2017"),
     bug("no-snapshot-for-lost-block", "no snapshot replaces a block that no peer has", "Ganesan et al., 2017"),
     bug("agreement-forgotten", "a restart forgets which snapshots are agreed", "Alagappan et al., 2018"),

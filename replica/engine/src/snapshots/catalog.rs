@@ -533,7 +533,8 @@ impl Catalog {
         // A lost manifest stays in the inventory, so that the next start keeps its chunks too.
         let mut manifests = self.inventory();
         manifests.extend(self.unreplaced.keys().cloned());
-        let has_unlisted_chunks = !self.unreplaced.is_empty() && !planted!("chunks-of-lost-manifest-swept");
+        let has_unlisted_chunks = !self.unreplaced.is_empty();
+        let keep_loose = if has_unlisted_chunks { !planted!("chunks-of-lost-manifest-swept") } else { keep_loose };
         Retained {
             manifests,
             agreements: std::mem::take(&mut self.has_unrecorded_agreement).then(|| self.agreements.clone()),
@@ -541,7 +542,7 @@ impl Catalog {
             fetching,
             witness: self.stand_in.filter(|height| self.has_height(*height)).and_then(|_| self.orphan()),
             loose: std::mem::take(&mut self.loose),
-            keep_loose: keep_loose || has_unlisted_chunks,
+            keep_loose,
             volume: None,
         }
     }

@@ -37,8 +37,11 @@ impl Snapshots {
         }
         let damaged = self.catalog.damaged_chunks().iter().copied();
         let wanted: BTreeSet<Digest> = damaged.filter(|chunk| self.catalog.uses_chunk(*chunk)).collect();
-        let peers = if planted!("chunk-not-fetched") { BTreeSet::new() } else { consensus.peers() };
-        for (peer, digest) in self.chunks.search.poll(now, &wanted, peers).requests {
+        let steps = self.chunks.search.poll(now, &wanted, consensus.peers());
+        if planted!("chunk-not-fetched") {
+            return;
+        }
+        for (peer, digest) in steps.requests {
             out.send(peer, PeerMessage::FetchChunk { digest });
         }
     }

@@ -337,6 +337,8 @@ fn chunks_outlive_their_lost_manifests() {
     }
     damage_chunk(&group, 1, 1);
     damage_chunk(&group, 2, 7);
+    // The start then asks for a sweep, which writes this file again.
+    fs::write(group.folder(1).join("agreed"), "damaged").unwrap();
     // Replica 1 has the only copy of a chunk, and no manifest that names it.
     let chunks = |group: &Group| group.files(1, |file| chunk_digest(file).is_some());
     let before = chunks(&group);
@@ -357,6 +359,47 @@ fn chunks_outlive_their_lost_manifests() {
 fn planted_sweep_of_a_lost_manifests_chunks_is_seen() {
     assert!(lockstep_types::planted::plant("chunks-of-lost-manifest-swept"));
     chunks_outlive_their_lost_manifests();
+}
+
+#[test]
+fn repair_that_a_restart_completes_records_its_head() {
+    let mut group = start(3, options());
+    write_keys(&mut group, 0..5);
+    group.down(2);
+    write_keys(&mut group, 5..KEYS);
+    let head = group.status(1).head;
+    [1, 3].into_iter().for_each(|replica| group.down(replica));
+    damage_block(&group, 1, 2);
+    damage_block(&group, 1, 9);
+
+    // Replica 1 catches up with replica 2, which lags. That leaves a lower head in its log.
+    (1..=2).for_each(|replica| group.up(replica));
+    group.until("the first gap is closed", |group| group.status(1).head == group.status(2).head);
+    group.run_for_ms(100);
+    // It stops with a copy of the other block, and before it has written its log again.
+    let earlier_copies = copies(&group, 1);
+    group.down(1);
+    group.partitions.insert((slot(2), slot(3)));
+    [3, 1].into_iter().for_each(|replica| group.up(replica));
+    group.hosts.get_mut(&slot(1)).unwrap().stalled = true;
+    group.until("the last block has a copy", |group| copies(group, 1) > earlier_copies);
+    (1..=3).for_each(|replica| group.down(replica));
+    group.hosts.get_mut(&slot(1)).unwrap().stalled = false;
+
+    for _ in 0..2 {
+        group.up(1);
+        group.run_for_ms(100);
+        assert_eq!(group.status(1).head, head, "blocks were lost");
+        group.down(1);
+    }
+}
+
+#[cfg(planted)]
+#[test]
+#[should_panic(expected = "blocks were lost")]
+fn planted_unrecorded_head_is_seen() {
+    assert!(lockstep_types::planted::plant("repaired-head-unrecorded"));
+    repair_that_a_restart_completes_records_its_head();
 }
 
 #[test]
