@@ -46,7 +46,8 @@ async fn damaged_log_is_reported_and_recovered_from_peers() {
 async fn replicas_repair_each_other_although_the_damage_hides_the_change_that_added_one() {
     let mut service = Service::bootstrapped(3).await;
     let leader = service.leader().await;
-    let (absent, replaced) = ((leader + 1) % 3, (leader + 2) % 3);
+    let absent = (leader + 1) % 3;
+    let replaced = (leader + 2) % 3;
     for index in 0..10 {
         service.replicas[leader].put(&format!("key-{index}"), "value").await.expect("a quorum is up");
     }
