@@ -123,6 +123,8 @@ fn regression_seeds_pass() {
     run_all([139_589], Scenario::Short, &[]);
     // Copied directories hear from a removed member that has lost the end of its log.
     run_all([159_547], Scenario::Short, &[]);
+    // The last intact copy of a piece is in a snapshot whose installation a crash has interrupted.
+    run_all([162_786, 175_734], Scenario::Short, &[]);
 }
 
 #[test]

@@ -172,7 +172,7 @@ impl<D: Disk> Engine<D> {
             crash.poll_rollback(now, &mut cx);
         }
         if self.recovery.poll(now, self.model.is_recovering(), &self.log, &mut self.outbox) {
-            self.snapshots.drop_set_aside();
+            self.snapshots.drop_set_aside_up_to(self.model.chain().head().height);
         }
 
         // 6. The log batch is sealed last, so that one sync covers the records of all phases.

@@ -78,7 +78,7 @@ impl<D: Disk> LogOpener<'_, D> {
         }
     }
 
-    /// Opens a log without damage. Drops the snapshots that an interrupted installation has left.
+    /// Opens a log without damage. Sets aside the snapshots that an interrupted installation has left.
     fn open_intact(&self, snapshots: &mut Snapshots) -> Result<OpenedLog<D>, LogError> {
         // Indexes serve only a start that meets no problem, so every repair has seen the whole log.
         let mut checkpoint = self.checkpoint;
@@ -94,7 +94,7 @@ impl<D: Disk> LogOpener<'_, D> {
                     }
                     checkpoint = None;
                 }
-                Err(LogError::SnapshotNotInLog { .. }) if checkpoint.is_none() => snapshots.drop_newest(false),
+                Err(LogError::SnapshotNotInLog { .. }) if checkpoint.is_none() => snapshots.set_newest_aside(),
                 Err(LogError::SnapshotNotInLog { .. }) => checkpoint = None,
                 Err(error) => return Err(error),
             }
@@ -141,7 +141,7 @@ impl<D: Disk> LogOpener<'_, D> {
             target = Some(log.begin_recovery(&linked, target)?);
         }
         while !linked.holds(snapshots.newest_block()) {
-            snapshots.drop_newest(target.is_some());
+            snapshots.set_newest_aside();
         }
         let (log, recovered, peer_records) = log.finish(linked, snapshots.newest_block(), target.as_ref())?;
 

@@ -18,6 +18,10 @@ impl<D: Disk> Engine<D> {
         let (report, is_tight, for_frames) =
             self.space.on_measured(now, resources, &storage, state, is_halted, &self.model);
         self.snapshots.set_disk_tight(is_tight);
+        if is_tight && !self.model.is_recovering() {
+            // A snapshot whose installation was interrupted must not take the space that catching up needs.
+            self.snapshots.drop_set_aside_up_to(Height::new(u64::MAX));
+        }
         self.snapshots.set_resources(self.space.unreserved_disk_bytes(&resources), resources.memory_bytes);
         match self.split() {
             (Model::Crash(_), _) => self.send_to_supporters(FeatureLevel::QUOTAS, &PeerMessage::Space(report)),

@@ -19,8 +19,8 @@ const AGREED_KEPT: usize = 2;
 pub(crate) struct Catalog {
     /// The snapshots, oldest first, at most one per height.
     entries: Vec<Entry>,
-    /// Snapshots above a gap in the log. They yield no state until the gap is repaired, but they are announced, served
-    /// and repaired, because no other replica may have them.
+    /// Snapshots that the log does not reach, because it has a gap or a crash interrupted their installation. They
+    /// yield no state, but they are announced, served and repaired, because no other replica may have them.
     set_aside: Vec<Entry>,
     /// The newest snapshots that a quorum is known to have agreed on, even if their manifests are lost.
     agreements: BTreeSet<SnapshotRef>,
@@ -362,6 +362,7 @@ impl Catalog {
     /// Adds an agreed manifest as the new log base and drops the snapshots below it.
     pub(super) fn add_base(&mut self, snapshot: Arc<Snapshot>) {
         self.entries.retain(|entry| entry.height() > snapshot.height());
+        self.drop_set_aside_up_to(snapshot.height());
         self.insert(Entry { snapshot, agreed: true, kept_up: false, condition: Condition::ManifestOnly });
     }
 
@@ -473,10 +474,10 @@ impl Catalog {
         self.entries.len() != before
     }
 
-    /// Drops the newest snapshot. With `set_aside`, its files stay on the disk unless it is suspect.
-    pub(super) fn drop_newest(&mut self, set_aside: bool) {
+    /// Sets the newest snapshot aside, or drops it if it is suspect.
+    pub(super) fn set_newest_aside(&mut self) {
         let newest = self.entries.pop().expect("the log was rejected because of a snapshot");
-        if set_aside && newest.condition != Condition::Suspect {
+        if newest.condition != Condition::Suspect {
             self.set_aside.push(newest);
         }
     }
@@ -493,9 +494,11 @@ impl Catalog {
         highest.unwrap_or(BlockRef::GENESIS)
     }
 
-    /// Drops the snapshots that were kept unused during log recovery. Returns whether there were any.
-    pub(super) fn drop_set_aside(&mut self) -> bool {
-        !std::mem::take(&mut self.set_aside).is_empty()
+    /// Drops the snapshots that are set aside at or below `height`. Returns whether there were any.
+    pub(super) fn drop_set_aside_up_to(&mut self, height: Height) -> bool {
+        let before = self.set_aside.len();
+        self.set_aside.retain(|entry| entry.height() > height);
+        self.set_aside.len() != before
     }
 }
 

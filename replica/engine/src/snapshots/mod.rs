@@ -326,9 +326,9 @@ impl Snapshots {
         self.sweeper.request();
     }
 
-    /// Drops the snapshots that were kept, but not used, while the log was being recovered.
-    pub fn drop_set_aside(&mut self) {
-        if self.catalog.drop_set_aside() {
+    /// Drops the snapshots at or below `height` that are only kept for peers, because the log did not reach them.
+    pub fn drop_set_aside_up_to(&mut self, height: Height) {
+        if self.catalog.drop_set_aside_up_to(height) {
             self.sweeper.request();
         }
     }
@@ -407,6 +407,9 @@ impl Snapshots {
 
     /// Drops the snapshots that are no longer needed.
     fn prune(&mut self) {
+        if let Some(newest) = self.newest_agreed() {
+            self.drop_set_aside_up_to(newest);
+        }
         let pruned = self.catalog.prune(KEPT_MAX, |height| self.server.is_serving(height));
         // Snapshots that are dropped without agreement show that the others are slower. Taking fewer makes it more
         // likely to have some in common with them.

@@ -128,7 +128,7 @@ impl Snapshots {
     }
 
     /// Returns the state of the newest snapshot that loads, and marks the newer ones as unreadable. `open_log` runs
-    /// meanwhile, and may [drop](Self::drop_newest) snapshots.
+    /// meanwhile, and may [set snapshots aside](Self::set_newest_aside).
     ///
     /// With `has_checkpoint`, the log is opened first, and no snapshot is loaded if `is_superseded` holds for it.
     ///
@@ -193,13 +193,13 @@ impl Snapshots {
         self.catalog.manifests().next_back().map_or(0, |(manifest, _)| manifest.bytes())
     }
 
-    /// Drops the newest snapshot because the log does not reach it.
+    /// Stops using the newest snapshot, because the log does not reach it.
     ///
     /// Either the process stopped between installing the snapshot and recording it in the log, or the log is damaged.
-    /// In the second case, `set_aside` keeps the snapshot until the log is repaired. In both cases a later fetch can
+    /// Its pieces may be the last intact ones, so the replica serves them until it has caught up. A later fetch can
     /// reuse its chunks.
-    pub fn drop_newest(&mut self, set_aside: bool) {
-        self.catalog.drop_newest(set_aside);
+    pub fn set_newest_aside(&mut self) {
+        self.catalog.set_newest_aside();
         self.sweeper.request();
     }
 

@@ -66,6 +66,30 @@ fn interrupted_installation_completes_in_idle_service() {
 }
 
 #[test]
+fn snapshot_of_an_interrupted_installation_stays_until_a_newer_one_is_agreed() {
+    let (mut group, laggard) = with_laggard();
+    group.until_quiescent();
+    let before = group.files(laggard, is_manifest);
+    crash_during_installation(&mut group, laggard);
+    let installed = group.files(laggard, is_manifest).into_iter().find(|file| !before.contains(file)).unwrap();
+    let others: Vec<u32> = (1..=3).filter(|number| *number != laggard).collect();
+    others.iter().for_each(|other| group.down(*other));
+    group.up(laggard);
+    (0..2_000).for_each(|_| group.turn());
+    assert!(group.files(laggard, is_manifest).contains(&installed), "the peers may have lost their copies");
+
+    // The peers move on, so the replica never installs that snapshot.
+    group.down(laggard);
+    others.iter().for_each(|other| group.up(*other));
+    group.until("there is a leader", |group| group.leader().is_some());
+    group.write(200);
+    group.until_quiescent();
+    group.up(laggard);
+    group.until_equal();
+    group.until("the snapshot is removed", |group| !group.files(laggard, is_manifest).contains(&installed));
+}
+
+#[test]
 fn late_failure_of_an_earlier_transfer_leaves_an_installation_its_files() {
     let (mut group, laggard) = with_laggard();
     group.until_quiescent();
