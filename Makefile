@@ -55,7 +55,7 @@ crds: ## generates crds/, the chart's copy, the resource reference and the troub
 	cargo run --quiet -p lockstep-api --bin crdgen
 
 reference: ## generates docs/reference/commands.md from the help texts
-	UPDATE_REFERENCE=1 cargo test --quiet -p lockstep --lib reference::
+	UPDATE_REFERENCE=1 cargo test --quiet -p lockstep-cli --lib reference::
 
 sdk-tables: ## generates the limits of the SDKs' test hosts from the executor's definitions
 	UPDATE_SDK_TABLES=1 cargo test --quiet -p lockstep-machines tables::

@@ -71,7 +71,7 @@ fn options_that_the_command_line_mentions_exist() {
     // The options of kubectl and Cargo in the commands that a message advises.
     let kubectl = Regex::new(r#"(?:\{kubectl\}|\{\} (?:patch|wait)|`kubectl|`cargo) [^"`]*"#).unwrap();
     // The plugin has a command tree of its own.
-    let is_own = |path: &str| path.starts_with("client/cli/src/") && !path.contains("/kubectl/");
+    let is_own = |path: &str| path.starts_with("tools/cli/src/") && !path.contains("/kubectl/");
     let own = texts().into_iter().filter(|(path, _)| is_own(path));
     let mut faults = Vec::new();
     // `why` builds kubectl commands from parts, and `tools` has their prefixes.

@@ -9,7 +9,7 @@ use std::io::Cursor;
 use lockstep_etcd_file::{Error, Reader};
 use lockstep_fuzz::fuzz_target;
 
-const SNAPSHOT: &[u8] = include_bytes!("../../../replica/etcd-file/tests/data/etcd-3.7.3.snapshot");
+const SNAPSHOT: &[u8] = include_bytes!("../../../replica/etcd/file/tests/data/etcd-3.7.3.snapshot");
 /// The size of the digest, which would refuse every change.
 const DIGEST_BYTES: usize = 32;
 

@@ -22,10 +22,10 @@ mod budget;
 #[allow(dead_code, reason = "only the parser is fuzzed")]
 #[path = "../../../replica/net/src/messages/mod.rs"]
 mod messages;
-#[path = "../../../replica/api/etcd/src/json/numbers.rs"]
+#[path = "../../../replica/etcd/api/src/json/numbers.rs"]
 mod numbers;
 #[allow(dead_code, reason = "a stream of requests covers a single one")]
-#[path = "../../../replica/api/etcd/src/json/requests.rs"]
+#[path = "../../../replica/etcd/api/src/json/requests.rs"]
 mod requests;
 
 /// Replaces what the parser imports from the front end.

@@ -36,7 +36,7 @@ const PROGRAMS: [(&str, &[&[&str]]); 3] = [
         ],
     ),
     (
-        "client/cli/src",
+        "tools/cli/src",
         &[
             &["entry"],
             &["kubectl"],
@@ -52,7 +52,7 @@ const PROGRAMS: [(&str, &[&[&str]]); 3] = [
 ];
 
 /// The directories whose modules may use each other, but not in a cycle.
-const ACYCLIC: [(&str, &str); 2] = [("client/cli/src", "commands"), ("operator/src", "features")];
+const ACYCLIC: [(&str, &str); 2] = [("tools/cli/src", "commands"), ("operator/src", "features")];
 
 /// The layers that use no socket, file, clock or random number.
 const PURE: [&str; 5] = [
@@ -60,7 +60,7 @@ const PURE: [&str; 5] = [
     "operator/src/decide",
     "operator/src/build",
     "operator/src/model",
-    "client/cli/src/view",
+    "tools/cli/src/view",
 ];
 
 /// The names from the crate root to a module or an item.

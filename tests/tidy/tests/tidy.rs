@@ -199,7 +199,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "lockstep",
+        "lockstep-cli",
         &[
             "lockstep-api",
             "lockstep-backup",
@@ -216,7 +216,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "lockstep-wasm",
         ],
     ),
-    ("lockstep-kubectl", &["lockstep"]),
+    ("lockstep", &["lockstep-cli"]),
+    ("lockstep-kubectl", &["lockstep-cli"]),
     ("lockstep-features", &["lockstep-features-base", "lockstep-tls"]),
     ("lockstep-features-base", &[]),
     (

@@ -82,7 +82,7 @@ async fn bad_files_leave_the_service_ready_for_a_good_one() {
 
 #[tokio::test]
 async fn file_with_authentication_gives_an_open_service_only_on_request() {
-    let file = lockstep_tidy::root().join("replica/etcd-file/tests/data/etcd-3.4.16.snapshot");
+    let file = lockstep_tidy::root().join("replica/etcd/file/tests/data/etcd-3.4.16.snapshot");
     for (options, is_protected, users) in [(&[][..], true, 2), (&["--without-auth"], false, 0)] {
         let target = etcd(WAITING);
         let imported = ok(import_file(&file, &target, options));

@@ -1,7 +1,7 @@
 //! The watches of [`Scenario::Etcd`].
 //!
 //! Each process has a production [`Hub`](lockstep_etcd::watch::Hub). The simulator replaces the tasks that drive it in
-//! `replica/api/etcd`, and lets time pass wherever they wait. A stream runs only when the hub wakes it, so a lost
+//! `replica/etcd/api`, and lets time pass wherever they wait. A stream runs only when the hub wakes it, so a lost
 //! wake-up leaves its watcher behind.
 //!
 //! | Module | Subject |
