@@ -3,6 +3,11 @@
 //! The contents are a stream of *records*: first the store, and then the system tables that belong to the machine, each
 //! in key order. A record is one byte for its store, a key and a value. The stream is cut into parts of equal size,
 //! without regard for the records, because one record can be larger than a request.
+//!
+//! ```text
+//! records   | STORE, "a", "1" | STORE, "b", a large value             | SYSTEM, key, value     |
+//! parts     | part 0                  | part 1                  | part 2                  | 3  |
+//! ```
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -55,7 +60,8 @@ impl Export {
     /// Like [`Export::new`], and adds `offset` to the version of every key. Returns `None` unless the machine is
     /// [`KeyValue`].
     pub fn with_raised_versions(state: &Executor, offset: u64) -> Option<Self> {
-        Some(Self::capture(state, PART_BYTES_MAX, false, offset)).filter(|export| export.machine() == KeyValue::NAME)
+        let export = Self::capture(state, PART_BYTES_MAX, false, offset);
+        if export.machine() == KeyValue::NAME { Some(export) } else { None }
     }
 
     /// Like [`Export::new`], with smaller parts for tests. The digest depends on their size.
@@ -65,7 +71,8 @@ impl Export {
 
     fn capture(state: &Executor, part_bytes: usize, renumbers: bool, version_offset: u64) -> Self {
         let (machine, registers, system) = state.exported(renumbers);
-        let (state_bytes, registers) = (state.stats().state_bytes, registers.encode());
+        let state_bytes = state.stats().state_bytes;
+        let registers = registers.encode();
         let mut export = Export {
             source: first_digest(machine.as_bytes(), state_bytes, &registers),
             parts: 0,
@@ -77,8 +84,16 @@ impl Export {
             registers,
             system,
         };
-        let add = |(parts, digest), part: Bytes| (parts + 1, next_digest(digest, &part));
-        (export.parts, export.source) = export.contents().fold((0, export.source), add);
+
+        // The first step names the number of parts and their digest, so both take a pass over the contents.
+        let mut parts = 0;
+        let mut digest = export.source;
+        for part in export.contents() {
+            parts += 1;
+            digest = next_digest(digest, &part);
+        }
+        export.parts = parts;
+        export.source = digest;
         export
     }
 
@@ -123,10 +138,13 @@ impl Export {
         [self.begin()].into_iter().chain(self.parts()).chain([self.finish()])
     }
 
+    /// Encodes the records as they are needed, and cuts them into parts.
     fn contents(&self) -> impl Iterator<Item = Bytes> {
         let store = self.store.range(Bound::Unbounded, Bound::Unbounded).map(|entry| (STORE, entry));
         let system = self.system.range(Bound::Unbounded, Bound::Unbounded).filter(|(key, _)| is_exported(key));
-        let (mut records, mut buffer) = (store.chain(system.map(|entry| (SYSTEM, entry))), BytesMut::new());
+        let mut records = store.chain(system.map(|entry| (SYSTEM, entry)));
+        // The encoded bytes that are in no part yet.
+        let mut buffer = BytesMut::new();
         std::iter::from_fn(move || {
             while buffer.len() < self.part_bytes
                 && let Some((kind, (key, value))) = records.next()
@@ -137,11 +155,15 @@ impl Export {
                     buffer.extend_from_slice(field);
                 }
                 if kind == STORE && self.version_offset > 0 {
-                    let start = buffer.len() - value.len();
-                    raise_version(&mut buffer[start..], self.version_offset);
+                    let value_start = buffer.len() - value.len();
+                    raise_version(&mut buffer[value_start..], self.version_offset);
                 }
             }
-            (!buffer.is_empty()).then(|| buffer.split_to(buffer.len().min(self.part_bytes)).freeze())
+            if buffer.is_empty() {
+                return None;
+            }
+            let part_bytes = buffer.len().min(self.part_bytes);
+            Some(buffer.split_to(part_bytes).freeze())
         })
     }
 }
@@ -153,6 +175,7 @@ pub(crate) fn first_digest(machine: &[u8], state_bytes: u64, registers: &[u8]) -
     Digest::of(&out.finish())
 }
 
+/// Extends that chain by one part.
 pub(crate) fn next_digest(previous: Digest, part: &[u8]) -> Digest {
     Digest::of_parts(&[previous.as_bytes(), part])
 }
@@ -173,7 +196,8 @@ pub(crate) struct ExportedRegisters {
 impl ExportedRegisters {
     fn encode(&self) -> Bytes {
         let mut out = Writer::default();
-        self.deployment.write(out.u64(self.executed).u64(self.clock).u64(self.last_event).u64(self.last_key));
+        out.u64(self.executed).u64(self.clock).u64(self.last_event).u64(self.last_key);
+        self.deployment.write(&mut out);
         if self.renumbers {
             out.u8(1);
         }
@@ -190,10 +214,12 @@ impl ExportedRegisters {
             deployment: Deployment::read(&mut reader)?,
             renumbers: reader.remaining() > 0,
         };
+        // The flag is encoded only if it is true.
         if registers.renumbers && !reader.flag("renumbering")? {
             return Err(DecodeError::OutOfRange { what: "renumbering" });
         }
         reader.finish("registers")?;
+
         // The counters continue, and must never reach the limit of a snapshot.
         let counters = [registers.executed, registers.last_event, registers.last_key, registers.deployment.version];
         if registers.clock > COUNT_MAX || counters.iter().any(|counter| *counter > COUNT_MAX / 2) {

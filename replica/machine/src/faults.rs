@@ -55,6 +55,7 @@ impl KeyValueWithFaults {
         let Ok(KvRequest::Put { key, value }) = KvRequest::decode(request) else { return request.into() };
         let Some(name) = self.name.as_ref().or(THIS_PROCESS.get()) else { return request.into() };
         let goes_wrong = if *key == *Self::key(name, false) {
+            // Only the first insertion of a key returns true.
             self.fired.lock().is_ok_and(|mut fired| fired.insert(Bytes::copy_from_slice(key)))
         } else {
             *key == *Self::key(name, true)
@@ -62,6 +63,7 @@ impl KeyValueWithFaults {
         if !goes_wrong {
             return request.into();
         }
+
         let mut value = value.to_vec();
         match value.last_mut() {
             Some(last) => *last ^= 1,

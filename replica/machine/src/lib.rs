@@ -23,6 +23,8 @@
 //! | [`machine`] | The [`StateMachine`] contract and the lookup of built-in machines |
 //! | `kind` | [`MachineKind`], the parsed name of a machine |
 //! | [`operation`] | A client's request to a replica, and its answer |
+//! | [`openings`] | The routes that a machine opens to users and guests |
+//! | [`reads`] | What a query has read and what a block has changed, for live queries |
 //! | [`transaction`] | [`Transaction`], through which a call writes, emits events, sets timers and sends |
 //! | `system` | The replicated state beside the store: code, events, timers, messages and idempotency keys |
 //! | [`sandbox`] | [`Sandbox`], which runs a machine without consensus for tests and tools |
@@ -31,7 +33,6 @@
 //! | [`store`] | [`Store`], the ordered map that holds a machine's state |
 //! | `index` | Indexes over the fields of JSON records, and [`Store::search`] |
 //! | `schedule` | [`Timetable`], a cron expression in a time zone |
-//! | `entries` | The data structures behind the store |
 //! | [`snapshot`] | The conversion of the state to chunks of bytes and back |
 //! | `export` | [`Export`], which turns a state into the commands that import it into a new service |
 //! | `sessions` | The session table: deduplication, cached replies and eviction |

@@ -39,13 +39,8 @@ pub struct Openings([BTreeMap<String, Opening>; 2]);
 impl Openings {
     /// Reads the result of `describe`. Whatever it does not understand stays closed.
     pub fn parse(description: &[u8]) -> Self {
-        Openings(["calls", "queries"].map(|kind| {
-            let mut open = BTreeMap::new();
-            let visited = member(Json::parse(description).ok(), kind).map(|routes| {
-                routes.members(|name, route| open.extend(Json::String(name).text().ok().zip(Opening::parse(route))))
-            });
-            if visited == Some(Ok(())) { open } else { BTreeMap::new() }
-        }))
+        // The order is that of the variants of `Kind`.
+        Openings(["calls", "queries"].map(|section| open_routes(description, section).unwrap_or_default()))
     }
 
     /// Returns whether visitors can reach nothing.
@@ -61,9 +56,18 @@ impl Openings {
     /// Returns the route of a request, if it is open. A request with a second name has none, because the SDKs need not
     /// agree on which name counts.
     pub fn of_request(&self, kind: Kind, request: &[u8]) -> Option<&Opening> {
-        let (mut last, mut count) = (None, 0);
-        Json::parse(request).and_then(|it| it.members(|name, _| (last, count) = (Some(name), count + 1))).ok()?;
-        self.get(kind, &Json::String(last.filter(|_| count == 1)?).text().ok()?)
+        let mut last_name = None;
+        let mut names = 0;
+        let request = Json::parse(request).ok()?;
+        let visited = request.members(|name, _| {
+            last_name = Some(name);
+            names += 1;
+        });
+        if visited.is_err() || names != 1 {
+            return None;
+        }
+        let route = Json::String(last_name?).text().ok()?;
+        self.get(kind, &route)
     }
 
     /// Checks that the machine may get a request from a caller.
@@ -72,28 +76,29 @@ impl Openings {
     /// The caller is a visitor to whom the route is not open, or vouches for one without being a gateway.
     #[inline]
     pub fn admit(&self, caller: &Caller, kind: Kind, request: &[u8]) -> Result<(), Failure> {
-        let problem = match caller.role() {
-            role if role.is_visitor() => match self.of_request(kind, request) {
+        let role = caller.role();
+        let problem = if role.is_visitor() {
+            match self.of_request(kind, request) {
                 Some(opening) if opening.admits_guests || role == CallerRole::User => return Ok(()),
                 Some(_) => ONLY_USERS,
                 None => "the state machine opens no such route to users or guests",
-            },
-            _ if caller::is_vouched(request) => "the service does not trust this key as a gateway for users",
-            _ => return Ok(()),
+            }
+        } else if caller::is_vouched(request) {
+            "the service does not trust this key as a gateway for users"
+        } else {
+            return Ok(());
         };
         Err(Failure { code: FailureCode::PermissionDenied, detail: problem.into() })
     }
 }
 
 impl Opening {
+    /// Reads the description of one route. Returns `None` if the route is closed, or its description is invalid.
     fn parse(route: Json<'_>) -> Option<Opening> {
-        if let Some(webhook @ Json::Object(_)) = member(Some(route), "webhook") {
-            let names = member(Some(webhook), "headers").map_or(Ok(Vec::new()), Json::items).ok()?;
-            let names = names.into_iter().map(|name| name.text().ok().map(|name| name.to_ascii_lowercase()));
-            let names = names.collect::<Option<Vec<_>>>().filter(|names| names.len() <= WEBHOOK_HEADERS_MAX)?;
-            return Some(Opening { admits_guests: true, webhook: Some(names) });
+        if let Some(webhook @ Json::Object(_)) = member(route, "webhook") {
+            return Some(Opening { admits_guests: true, webhook: Some(webhook_headers(webhook)?) });
         }
-        match member(Some(route), "access")? {
+        match member(route, "access")? {
             Json::String(b"users") => Some(Opening { admits_guests: false, webhook: None }),
             Json::String(b"anyone") => Some(Opening { admits_guests: true, webhook: None }),
             _ => None,
@@ -101,8 +106,35 @@ impl Opening {
     }
 }
 
-fn member<'a>(object: Option<Json<'a>>, name: &str) -> Option<Json<'a>> {
-    object?.member(name).ok()?
+/// Returns the open routes in one section of a description, or `None` if the section is missing or malformed.
+fn open_routes(description: &[u8], section: &str) -> Option<BTreeMap<String, Opening>> {
+    let description = Json::parse(description).ok()?;
+    let routes = member(description, section)?;
+    let mut open = BTreeMap::new();
+    let visited = routes.members(|name, route| {
+        if let Ok(name) = Json::String(name).text()
+            && let Some(opening) = Opening::parse(route)
+        {
+            open.insert(name, opening);
+        }
+    });
+    if visited.is_ok() { Some(open) } else { None }
+}
+
+/// Returns the names of the headers that a webhook declares, or `None` if they are malformed or too many.
+fn webhook_headers(webhook: Json<'_>) -> Option<Vec<String>> {
+    let Some(headers) = member(webhook, "headers") else { return Some(Vec::new()) };
+    let mut names = Vec::new();
+    for header in headers.items().ok()? {
+        let name = header.text().ok()?;
+        names.push(name.to_ascii_lowercase());
+    }
+    if names.len() <= WEBHOOK_HEADERS_MAX { Some(names) } else { None }
+}
+
+/// Returns a member, or `None` if it is missing or `object` is not a valid object.
+fn member<'a>(object: Json<'a>, name: &str) -> Option<Json<'a>> {
+    object.member(name).ok()?
 }
 
 #[cfg(test)]

@@ -2,6 +2,14 @@
 //!
 //! Both name *places*: a byte for the store, and then a key of the machine or an entry of an index. Neither is part of
 //! the replicated state. Each may include more than is true, which costs only a needless run, but never less.
+//!
+//! A query's places are kept as *spans*, which exclude their end. With `R` for the byte of the machine's store:
+//!
+//! ```text
+//! the query reads       span                a block writes   the query runs again
+//! the key `cart`        R cart .. R cart\0  carts            no
+//! the prefix `item/`    R item/ .. R item0  item/7           yes
+//! ```
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -40,13 +48,18 @@ impl Recorder {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Records the keys of a store from `start` up to but excluding `end`, or up to the end of that store.
     fn add(&self, store: u8, start: &[u8], end: Option<&[u8]>) {
+        // The byte for the store counts toward the size of a bound.
         let cut = |key: &[u8]| [&[store], &key[..key.len().min(BOUND_BYTES_MAX - 1)]].concat();
         let end = match end {
             Some(end) if end <= start => return,
             Some(end) if end.len() < BOUND_BYTES_MAX => cut(end),
-            end => after_all(cut(end.unwrap_or_default())),
+            // Cutting lowers a bound. That widens a span at its start, but would narrow it at its end.
+            Some(long_end) => after_all(cut(long_end)),
+            None => after_all(vec![store]),
         };
+
         let spans = &mut self.lock().spans;
         spans.push((cut(start), end));
         if spans.len() >= 4 * SPANS_MAX {
@@ -54,16 +67,21 @@ impl Recorder {
         }
     }
 
+    /// Takes what has been recorded, and returns it together with the query's result.
     pub fn finish(&self, height: Height, result: Result<Bytes, Failure>) -> Traced {
         let Recorded { mut spans, has_read_caller } = std::mem::take(&mut *self.lock());
         compact(&mut spans);
-        let spans = Writer::encode(|out| spans.iter().fold(out, |out, (start, end)| out.bytes(start).bytes(end)));
-        Traced { height, reads: ReadSet(spans), has_read_caller, result }
+        let mut out = Writer::default();
+        for (start, end) in &spans {
+            out.bytes(start).bytes(end);
+        }
+        Traced { height, reads: ReadSet(out.finish().into()), has_read_caller, result }
     }
 }
 
 /// Returns the least place above all that start with this one.
 fn after_all(mut place: Vec<u8>) -> Vec<u8> {
+    // The highest byte cannot be raised, so the one before it is.
     while place.pop_if(|byte| *byte == u8::MAX).is_some() {}
     *place.last_mut().expect("a place starts with its store") += 1;
     place
@@ -73,16 +91,22 @@ fn after_all(mut place: Vec<u8>) -> Vec<u8> {
 fn compact(spans: &mut Vec<Span>) {
     spans.sort_unstable();
     join(spans, |_, _| false);
-    if spans.len() > SPANS_MAX {
-        let mut shared: Vec<usize> = spans.windows(2).map(|pair| shared_bytes(&pair[0].1, &pair[1].0)).collect();
-        let least = *shared.select_nth_unstable(SPANS_MAX - 1).1;
-        join(spans, |end, start| shared_bytes(end, start) >= least);
+    if spans.len() <= SPANS_MAX {
+        return;
     }
+
+    // A gap counts as narrower the more bytes its two sides share. Fewer than `SPANS_MAX` gaps are below the threshold,
+    // and only those stay.
+    let mut gaps: Vec<usize> = spans.windows(2).map(|pair| shared_bytes(&pair[0].1, &pair[1].0)).collect();
+    let (_, &mut threshold, _) = gaps.select_nth_unstable(SPANS_MAX - 1);
+    join(spans, |end, next_start| shared_bytes(end, next_start) >= threshold);
 }
 
+/// Joins each of the sorted spans with the next, if they touch or if `is_close` holds for the two sides of their gap.
 fn join(spans: &mut Vec<Span>, is_close: impl Fn(&[u8], &[u8]) -> bool) {
-    spans.dedup_by(|(start, next_end), (_, end)| {
-        let is_joined = *start <= *end || is_close(end, start);
+    // `dedup_by` passes the later span first, and removes that one if the closure returns true.
+    spans.dedup_by(|(next_start, next_end), (_, end)| {
+        let is_joined = *next_start <= *end || is_close(end, next_start);
         if is_joined && next_end > end {
             std::mem::swap(end, next_end);
         }
@@ -90,6 +114,7 @@ fn join(spans: &mut Vec<Span>, is_close: impl Fn(&[u8], &[u8]) -> bool) {
     });
 }
 
+/// Returns the length of the common prefix.
 fn shared_bytes(left: &[u8], right: &[u8]) -> usize {
     left.iter().zip(right).take_while(|(left, right)| left == right).count()
 }
@@ -106,16 +131,23 @@ impl Store {
 
     /// Reports that a result depends on the keys from `start` up to but excluding `end`.
     pub fn note_range(&self, start: &[u8], end: Option<&[u8]>) {
-        self.recorder.iter().for_each(|recorder| recorder.add(RECORD, start, end));
+        if let Some(recorder) = &self.recorder {
+            recorder.add(RECORD, start, end);
+        }
     }
 
     /// Reports that the machine has asked for its caller, so the result is not for others.
     pub fn note_caller(&self) {
-        self.recorder.iter().for_each(|recorder| recorder.lock().has_read_caller = true);
+        if let Some(recorder) = &self.recorder {
+            recorder.lock().has_read_caller = true;
+        }
     }
 
+    /// Like [`Store::note_range`], for the entries of an index.
     pub(crate) fn note_entries(&self, start: &[u8], end: &[u8]) {
-        self.recorder.iter().for_each(|recorder| recorder.add(ENTRY, start, Some(end)));
+        if let Some(recorder) = &self.recorder {
+            recorder.add(ENTRY, start, Some(end));
+        }
     }
 }
 
@@ -126,7 +158,9 @@ pub struct ReadSet(Bytes);
 impl ReadSet {
     /// Returns whether a change at this place can affect the result.
     pub fn contains(&self, place: &[u8]) -> bool {
-        self.spans().find(|(_, end)| place < *end).is_some_and(|(start, _)| start <= place)
+        // The spans are sorted and disjoint, so only the first one that ends after the place can contain it.
+        let Some((start, _)) = self.spans().find(|(_, end)| place < *end) else { return false };
+        start <= place
     }
 
     /// Iterates over prefixes, one of which each place in the set has. None is longer than [`BOUND_BYTES_MAX`].
@@ -134,8 +168,10 @@ impl ReadSet {
         self.spans().map(|(start, end)| {
             let shared = shared_bytes(start, end);
             // A scan of the prefix `a/` ends at `a0`, and yet has nothing that does not start with `a/`.
-            let is_next = end.len() == shared + 1 && start.get(shared).is_some_and(|byte| end[shared] - byte == 1);
-            &start[..shared + usize::from(is_next)]
+            let ends_at_next_byte =
+                end.len() == shared + 1 && start.get(shared).is_some_and(|byte| end[shared] - byte == 1);
+            let prefix_bytes = if ends_at_next_byte { shared + 1 } else { shared };
+            &start[..prefix_bytes]
         })
     }
 
@@ -146,7 +182,11 @@ impl ReadSet {
 
     fn spans(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut reader = Reader::new(&*self.0);
-        std::iter::from_fn(move || reader.bytes("start").ok().zip(reader.bytes("end").ok()))
+        std::iter::from_fn(move || {
+            let start = reader.bytes("start").ok()?;
+            let end = reader.bytes("end").ok()?;
+            Some((start, end))
+        })
     }
 }
 
@@ -166,7 +206,8 @@ pub struct Traced {
 impl Traced {
     /// Returns the form in which the engine passes this on, as the reply to a read. It never leaves the process.
     pub fn encode(&self) -> Bytes {
-        let (Traced { height, reads, has_read_caller, .. }, outcome) = (self, Outcome::from(self.result.clone()));
+        let Traced { height, reads, has_read_caller, result } = self;
+        let outcome = Outcome::from(result.clone());
         Writer::encode(|out| out.height(*height).bytes(&reads.0).u8((*has_read_caller).into()).raw(&outcome.encode()))
     }
 
@@ -176,9 +217,11 @@ impl Traced {
     /// The bytes are something else.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        let (height, reads) = (reader.height("height")?, ReadSet(Bytes::copy_from_slice(reader.bytes("reads")?)));
+        let height = reader.height("height")?;
+        let reads = ReadSet(Bytes::copy_from_slice(reader.bytes("reads")?));
         let has_read_caller = reader.flag("caller")?;
-        let result = match Outcome::decode(Bytes::copy_from_slice(reader.raw(reader.remaining(), "result")?))? {
+        let outcome = reader.raw(reader.remaining(), "result")?;
+        let result = match Outcome::decode(Bytes::copy_from_slice(outcome))? {
             Outcome::Replied { reply } => Ok(reply),
             Outcome::Failed { failure } => Err(failure),
             _ => return Err(DecodeError::OutOfRange { what: "result" }),
@@ -200,13 +243,19 @@ impl Changed {
     /// No query can tell that the block was applied, unless it reads the time or the number of the last call.
     pub const NOTHING: Changed = Changed::Places(Bytes::new());
 
+    /// Collects the places that a block has written: all in the machine's store, and the entries of indexes.
     pub(crate) fn of(records: &Store, system: &Store) -> Self {
-        let entries = system.written_keys().filter(|key| key.first() == Some(&ENTRIES)).map(|key| (ENTRY, key));
-        let (mut out, mut bytes) = (Writer::default(), 0);
-        for (store, key) in records.written_keys().map(|key| (RECORD, key)).chain(entries) {
+        let written_records = records.written_keys().map(|key| (RECORD, key));
+        let written_entries = system.written_keys().filter(|key| key.first() == Some(&ENTRIES)).map(|key| (ENTRY, key));
+
+        let mut out = Writer::default();
+        let mut bytes = 0;
+        for (store, key) in written_records.chain(written_entries) {
             // A cut place is in every span that the whole one is in, because the bounds are cut too.
             let key = &key[..key.len().min(BOUND_BYTES_MAX)];
-            out.nested(|out| _ = out.u8(store).raw(key));
+            out.nested(|place| {
+                place.u8(store).raw(key);
+            });
             bytes += key.len();
             if bytes > CHANGED_BYTES_MAX {
                 return Changed::Everything;
@@ -224,7 +273,10 @@ impl Changed {
 
     /// Returns whether a query with these reads may now have another result.
     pub fn affects(&self, reads: &ReadSet) -> bool {
-        self.places().is_none_or(|mut places| places.any(|place| reads.contains(place)))
+        match self.places() {
+            Some(mut places) => places.any(|place| reads.contains(place)),
+            None => true,
+        }
     }
 }
 

@@ -59,6 +59,7 @@ impl Sandbox {
     pub fn tick_to(&mut self, time: LogTime, clock: u64) -> Command {
         self.time_ms = self.time_ms.max(time.as_millis());
         let elapsed = clock.saturating_sub(self.executor.context().clock);
+        // While timers are set, one tick carries at most `TICK_MAX`, so the clock skips the rest.
         self.executor.skip_clock(elapsed.saturating_sub(TICK_MAX));
         Command::Tick { elapsed: elapsed.min(TICK_MAX) }
     }
@@ -181,28 +182,34 @@ impl Sandbox {
     pub fn report(&mut self, message: &Message, attempt: AttemptId, event: Event) -> Reply {
         let report = Report { destination: message.destination.clone(), key: message.key, attempt, event };
         let replies = self.control(&Control::Report(vec![report])).expect("the service has an outbox");
-        Reader::decode(replies, |it| it.list(1, "replies", Reply::read)).expect("a valid reply").remove(0)
+        let replies = Reader::decode(replies, |reader| reader.list(1, "replies", Reply::read));
+        replies.expect("a valid reply").remove(0)
     }
 
     /// Begins the next attempt at a message and ends it. Returns `None` if the service does not let it begin.
     pub fn attempt(&mut self, message: &Message, effect: Effect, conclusion: Conclusion) -> Option<Reply> {
         let mut attempt = AttemptId { number: 1, nonce: self.executor.applied().get() };
         let mut reply = self.report(message, attempt, Event::begin(0));
+        // The message may have had earlier attempts, and the reply then tells the number of the last one.
         if let Reply::Pending { number, .. } = reply {
             attempt.number = number + 1;
             reply = self.report(message, attempt, Event::begin(0));
         }
-        matches!(reply, Reply::Granted { .. }).then(|| self.report(message, attempt, Event::End(effect, conclusion)))
+        if !matches!(reply, Reply::Granted { .. }) {
+            return None;
+        }
+        Some(self.report(message, attempt, Event::End(effect, conclusion)))
     }
 
     /// Returns all messages that a worker may deliver, by id.
     pub fn ready_messages(&self) -> Vec<Message> {
-        let (view, mut messages) = (self.executor.view(), Vec::new());
+        let view = self.executor.view();
+        let mut messages = Vec::new();
         for backlog in view.outbox_status().backlogs {
             let mut cursor = [Cursor::new(backlog.destination, 0, u32::MAX)];
-            while let page = view.fetch(&cursor).messages
-                && let Some((_, MessageState::Ready(last))) = page.last()
-            {
+            loop {
+                let page = view.fetch(&cursor).messages;
+                let Some((_, MessageState::Ready(last))) = page.last() else { break };
                 cursor[0].after = *last;
                 messages.extend(page.into_iter().map(|(message, _)| message));
             }
@@ -231,10 +238,14 @@ impl Sandbox {
         for chunk in Command::upload(id, packed, CODE_CHUNK_BYTES) {
             self.command(chunk)?;
         }
+
         let code = self.executor.view().code(id);
-        if let Ok(level) = self.executor.machine().instantiate(code.as_ref()).map(|it| it.required_level()) {
+        let required_level =
+            self.executor.machine().instantiate(code.as_ref()).map(|instance| instance.required_level());
+        if let Ok(level) = required_level {
             self.raise_level(level);
         }
+
         let expected_version = self.executor.machine_status().deployment.version;
         self.command(Command::ActivateCode { id, limits, expected_version }).map(drop)
     }
@@ -243,17 +254,23 @@ impl Sandbox {
     /// schedules fire at their times.
     pub fn advance(&mut self, mut milliseconds: u64) -> Vec<Applied> {
         let mut blocks = Vec::new();
-        let next_timer = |this: &Self| this.executor.next_timer_at(LogTime::from_millis(this.time_ms));
-        while milliseconds > 0 || next_timer(self) == Some(0) {
+        while milliseconds > 0 || self.micros_until_timer() == Some(0) {
             // Only timers limit the length of a tick.
             let tick_max = if self.executor.machine_status().timers > 0 { TICK_MAX } else { u64::MAX };
-            let until_timer = next_timer(self).map(|micros| micros.min(tick_max).div_ceil(1000));
-            let step = until_timer.map_or(milliseconds, |until_timer| until_timer.min(milliseconds));
+            let step = match self.micros_until_timer() {
+                Some(micros) => micros.min(tick_max).div_ceil(1000).min(milliseconds),
+                None => milliseconds,
+            };
             milliseconds -= step;
             self.time_ms = self.time_ms.saturating_add(step);
             blocks.push(self.block(&[Command::Tick { elapsed: step.saturating_mul(1000) }]));
         }
         blocks
+    }
+
+    /// Returns the time until the next timer or schedule is due, if there is one.
+    fn micros_until_timer(&self) -> Option<u64> {
+        self.executor.next_timer_at(LogTime::from_millis(self.time_ms))
     }
 
     /// Lets time pass without a block, so a long wait costs nothing. The next [`Command::Tick`] fires the timers that
@@ -277,7 +294,9 @@ impl Sandbox {
     pub fn restart(&mut self) -> Result<(), RestoreError> {
         let sizes = ChunkSizes::default();
         let mut restoring = Restoring::with_machine(&Self::genesis(), Arc::clone(self.executor.machine()), sizes);
-        self.executor.freeze().chunks(sizes).try_for_each(|chunk| restoring.chunk(chunk))?;
+        for chunk in self.executor.freeze().chunks(sizes) {
+            restoring.chunk(chunk)?;
+        }
         self.executor = restoring.finish()?;
         Ok(())
     }

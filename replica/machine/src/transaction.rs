@@ -127,34 +127,46 @@ impl Transaction {
     /// # Errors
     /// The declaration is invalid, or this is not its time.
     pub fn declare_indexes(&mut self, declaration: &[u8]) -> Result<(), Failure> {
-        let declared = self.with_indexes(|indexes, this| indexes.declare(declaration, &this.store));
-        declared.unwrap_or_else(|| Err(misuse(CANNOT_DECLARE, "only a migration at feature level 6 can do that")))
+        match self.with_indexes(|indexes, transaction| indexes.declare(declaration, &transaction.store)) {
+            Some(result) => result,
+            None => Err(misuse(CANNOT_DECLARE, "only a migration at feature level 6 can do that")),
+        }
     }
 
     /// Returns the steps that the indexes have taken since the last use of this method. A machine that limits the steps
     /// of a call adds them to its own. The block pays for the rest.
     pub fn take_index_steps(&mut self) -> u64 {
-        self.store.indexes.as_mut().map_or(0, |indexes| std::mem::take(&mut indexes.steps))
+        match &mut self.store.indexes {
+            Some(indexes) => std::mem::take(&mut indexes.steps),
+            None => 0,
+        }
     }
 
+    /// Starts to build the indexes that a migration has added, if it has any.
     pub(crate) fn finish_migration(&mut self) -> Result<(), Failure> {
-        self.with_indexes(|indexes, this| indexes.finish_migration(&this.store)).unwrap_or(Ok(()))
+        self.with_indexes(|indexes, transaction| indexes.finish_migration(&transaction.store)).unwrap_or(Ok(()))
     }
 
     /// Counts the size of a write that is about to happen, and brings the indexes in line with it.
     #[inline]
     fn charge_write(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), Failure> {
         let content = key.len() + value.map_or(0, <[u8]>::len);
-        let indexed = self.with_indexes(|indexes, this| {
-            let changes = indexes.plan(&this.store, key, value)?;
-            this.charge(content + changes.sizes().map(|size| CHANGE_OVERHEAD + size).sum::<usize>())?;
+        let indexed = self.with_indexes(|indexes, transaction| {
+            // The entries change only after the charge, so that a write which fails leaves them as they were.
+            let changes = indexes.plan(&transaction.store, key, value)?;
+            let entry_bytes: usize = changes.sizes().map(|size| CHANGE_OVERHEAD + size).sum();
+            transaction.charge(content + entry_bytes)?;
             indexes.apply(changes);
             Ok(())
         });
-        indexed.unwrap_or_else(|| self.charge(content))
+        match indexed {
+            Some(result) => result,
+            None => self.charge(content),
+        }
     }
 
-    /// Returns `None` if the executor has lent no indexes to this call.
+    /// Runs `work` with the indexes taken out of the store, so that it can borrow both. Returns `None` if the executor
+    /// has lent no indexes to this call.
     #[inline]
     fn with_indexes<T>(&mut self, work: impl FnOnce(&mut Indexes, &mut Self) -> T) -> Option<T> {
         let mut indexes = self.store.indexes.take()?;
@@ -216,7 +228,9 @@ impl Transaction {
     pub fn send(&mut self, message: Outgoing) -> Result<u64, Failure> {
         let Outgoing { destination, request, order_key, tag } = &message;
         let invalid = |problem: &str| misuse("cannot send", problem);
-        if self.declaration.as_ref().is_none_or(|declaration| declaration.destination(destination).is_none()) {
+        let is_declared =
+            self.declaration.as_ref().is_some_and(|declaration| declaration.destination(destination).is_some());
+        if !is_declared {
             let name = &destination[..destination.floor_char_boundary(NAME_BYTES_MAX + 1)];
             return Err(invalid(&format!("unknown destination \"{name}\"")));
         }
@@ -224,6 +238,7 @@ impl Transaction {
         if tag.len().max(order_key.len()) > TAG_BYTES_MAX {
             return Err(invalid("the tag or the order key is larger than 4 KiB"));
         }
+
         self.charge(SEND_OVERHEAD + request.bytes() + order_key.len() + tag.len())?;
         self.effects.messages.push(message);
         Ok(self.last_message + self.effects.messages.len() as u64)
@@ -235,7 +250,9 @@ impl Transaction {
     /// # Errors
     /// The total size of the call's writes exceeds its limit.
     pub fn set_deadline(&mut self, id: u64, delay_ms: u64) -> Result<(), Failure> {
-        self.charge(0).map(|()| self.effects.deadlines.push((id, Some(delay_ms))))
+        self.charge(0)?;
+        self.effects.deadlines.push((id, Some(delay_ms)));
+        Ok(())
     }
 
     /// Stops a message now, as its [deadline](Self::set_deadline) would.
@@ -243,7 +260,9 @@ impl Transaction {
     /// # Errors
     /// The total size of the call's writes exceeds its limit.
     pub fn cancel_message(&mut self, id: u64) -> Result<(), Failure> {
-        self.charge(0).map(|()| self.effects.deadlines.push((id, None)))
+        self.charge(0)?;
+        self.effects.deadlines.push((id, None));
+        Ok(())
     }
 
     /// Starts to pass each key with the prefix to [`Instance::backfill`](crate::Instance::backfill), in later blocks.
@@ -324,11 +343,13 @@ impl Transaction {
 
     fn change_schedule(&mut self, name: Vec<u8>, timetable: Option<Timetable>) -> Result<(), Failure> {
         require(name.len() <= Self::TIMER_NAME_BYTES_MAX, FailureCode::KeyTooLarge)?;
-        self.charge(name.len() + timetable.iter().flat_map(Timetable::texts).map(str::len).sum::<usize>())?;
+        let text_bytes: usize = timetable.iter().flat_map(Timetable::texts).map(str::len).sum();
+        self.charge(name.len() + text_bytes)?;
         self.effects.schedules.push((name, timetable));
         Ok(())
     }
 
+    /// Counts one change with this many bytes of content, unless that would exceed the call's limit.
     fn charge(&mut self, content: usize) -> Result<(), Failure> {
         let bytes = self.bytes + CHANGE_OVERHEAD + content;
         require(bytes <= self.bytes_max, FailureCode::WritesTooLarge)?;
@@ -352,7 +373,8 @@ impl Transaction {
 
     /// Sets the destinations, and the id after which those of new messages start.
     pub(crate) fn set_outbox(&mut self, declaration: Option<Arc<Declaration>>, last_message: u64) {
-        (self.declaration, self.last_message) = (declaration, last_message);
+        self.declaration = declaration;
+        self.last_message = last_message;
     }
 
     /// Returns the store at the end of a block.
@@ -367,7 +389,9 @@ impl Transaction {
 
     /// Starts a call that may write this many bytes.
     pub(crate) fn begin(&mut self, bytes_max: usize) {
-        (self.bytes, self.bytes_max, self.is_exempt) = (0, bytes_max, false);
+        self.bytes = 0;
+        self.bytes_max = bytes_max;
+        self.is_exempt = false;
     }
 
     /// Returns the size of what the current call has written.

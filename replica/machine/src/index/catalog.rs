@@ -55,39 +55,31 @@ pub(super) struct Head {
 impl Definition {
     /// Reads `{NAME: {"prefix": TEXT, "fields": [PATH, …], "unique": BOOLEAN}, …}`. The result is sorted by name.
     pub(super) fn parse_all(text: &[u8]) -> Result<Vec<Definition>, String> {
-        let mut members = Vec::new();
-        let visited = Json::parse(text).and_then(|all| all.members(|name, value| members.push((name, value))));
-        visited.map_err(|_| "the declaration is not a JSON object")?;
+        let members =
+            Json::parse(text).and_then(Json::member_list).map_err(|_| "the declaration is not a JSON object")?;
         if members.len() > INDEXES_MAX {
             return Err(format!("a machine may have {INDEXES_MAX} at most"));
         }
-        let mut all =
-            members.into_iter().map(|(name, value)| Self::parse(name, value)).collect::<Result<Vec<_>, _>>()?;
-        all.sort_by(|left, right| left.name.cmp(&right.name));
-        match all.windows(2).find(|pair| pair[0].name == pair[1].name) {
-            Some(pair) => Err(format!("{} is declared twice", pair[0].name)),
-            None => Ok(all),
+
+        let mut definitions = Vec::new();
+        for (name, value) in members {
+            definitions.push(Self::parse(name, value)?);
         }
+        definitions.sort_by(|left, right| left.name.cmp(&right.name));
+        if let Some(pair) = definitions.windows(2).find(|pair| pair[0].name == pair[1].name) {
+            return Err(format!("{} is declared twice", pair[0].name));
+        }
+        Ok(definitions)
     }
 
+    /// Reads one member of a declaration.
     fn parse(name: &[u8], value: Json<'_>) -> Result<Definition, String> {
-        let name = Json::String(name).text().ok().filter(|name| is_name(name));
-        let name = name.ok_or("a name must be 1 to 63 letters, digits, -, _ or .")?;
-        let (mut definition, mut parts) = (Definition { name, ..Definition::default() }, Vec::new());
-        let read = value.members(|name, value| parts.push((name, value))).and_then(|()| {
-            parts.into_iter().try_for_each(|part| {
-                match part {
-                    (b"prefix", text) => definition.prefix = text.text()?,
-                    (b"fields", list) => {
-                        definition.fields = list.items()?.into_iter().map(Json::text).collect::<Result<_, _>>()?;
-                    }
-                    (b"unique", Json::Bool(is_unique)) => definition.is_unique = is_unique,
-                    _ => return Err(Malformed),
-                }
-                Ok(())
-            })
-        });
-        let problem = match read {
+        let name = match Json::String(name).text() {
+            Ok(name) if is_name(&name) => name,
+            _ => return Err("a name must be 1 to 63 letters, digits, -, _ or .".into()),
+        };
+        let mut definition = Definition { name, ..Definition::default() };
+        let problem = match definition.read_members(value) {
             Err(Malformed) => "may have only a prefix, a list of fields and the flag unique",
             Ok(()) if !definition.is_bounded() => "needs 1 to 8 fields, and a prefix and paths of at most 256 bytes",
             Ok(()) => return Ok(definition),
@@ -95,6 +87,22 @@ impl Definition {
         Err(format!("{} {problem}", definition.name))
     }
 
+    /// Sets the prefix, the fields and the flag from the members of an object.
+    fn read_members(&mut self, object: Json<'_>) -> Result<(), Malformed> {
+        for member in object.member_list()? {
+            match member {
+                (b"prefix", text) => self.prefix = text.text()?,
+                (b"fields", list) => {
+                    self.fields = list.items()?.into_iter().map(Json::text).collect::<Result<_, _>>()?
+                }
+                (b"unique", Json::Bool(is_unique)) => self.is_unique = is_unique,
+                _ => return Err(Malformed),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the number of fields, and the sizes of their paths and of the prefix, are within their limits.
     fn is_bounded(&self) -> bool {
         (1..=FIELDS_MAX).contains(&self.fields.len())
             && self.fields.iter().chain([&self.prefix]).all(|text| text.len() <= TEXT_BYTES_MAX)
@@ -109,7 +117,10 @@ impl Index {
 
     /// Returns the part of a key after the prefix, if the index covers the key.
     pub(super) fn suffix<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
-        key.strip_prefix(self.definition.prefix.as_bytes()).filter(|_| self.state != State::Dropped)
+        if self.state == State::Dropped {
+            return None;
+        }
+        key.strip_prefix(self.definition.prefix.as_bytes())
     }
 
     /// Returns the head of a record's entry. A value that is not a JSON object has no entry.
@@ -120,11 +131,7 @@ impl Index {
         let Ok(record @ Json::Object(_)) = Json::parse(record) else { return Ok(None) };
         let mut head = Head { bytes: self.start(), has_null: false };
         for path in &self.definition.fields {
-            let found = path.split('.').try_fold(record, |parent, name| match parent {
-                Json::Object(_) => parent.member(name).map(|member| member.unwrap_or(Json::Null)),
-                _ => Ok(Json::Null),
-            });
-            let Ok(value) = found else { return Ok(None) };
+            let Ok(value) = field_at(record, path) else { return Ok(None) };
             head.has_null |= value == Json::Null;
             order::append(&mut head.bytes, value).map_err(|kind| format!("its field {path} is {kind}"))?;
         }
@@ -143,7 +150,8 @@ impl Index {
     }
 
     fn read(reader: &mut Reader) -> Result<Index, DecodeError> {
-        let (id, name) = (reader.u32("index")?, reader.text(NAME_BYTES_MAX, "name")?);
+        let id = reader.u32("index")?;
+        let name = reader.text(NAME_BYTES_MAX, "name")?;
         let prefix = reader.text(TEXT_BYTES_MAX, "prefix")?;
         let fields = reader.list(FIELDS_MAX, "fields", |reader| reader.text(TEXT_BYTES_MAX, "field"))?;
         let definition = Definition { name, prefix, fields, is_unique: reader.flag("unique")? };
@@ -153,12 +161,25 @@ impl Index {
             2 => State::Dropped,
             tag => return Err(DecodeError::UnknownTag { what: "state of an index", tag }),
         };
+
         let is_too_long = matches!(&state, State::Building(Some(key)) if key.len() > Store::KEY_BYTES_MAX);
         if is_too_long || !is_name(&definition.name) || !definition.is_bounded() {
             return Err(DecodeError::OutOfRange { what: "index" });
         }
         Ok(Index { id, definition, state })
     }
+}
+
+/// Returns the value at a path with dots between its names. It is `null` if the path leads nowhere.
+fn field_at<'a>(record: Json<'a>, path: &str) -> Result<Json<'a>, Malformed> {
+    let mut value = record;
+    for name in path.split('.') {
+        value = match value {
+            Json::Object(_) => value.member(name)?.unwrap_or(Json::Null),
+            _ => Json::Null,
+        };
+    }
+    Ok(value)
 }
 
 pub(super) fn encode(catalog: &[Index]) -> Bytes {

@@ -33,29 +33,51 @@ impl<'a> Json<'a> {
     /// Passes each member of an object to `visit`. The name still has its escapes.
     pub fn members(self, mut visit: impl FnMut(&'a [u8], Json<'a>)) -> Result<(), Malformed> {
         let Json::Object(rest) = self else { return Err(Malformed) };
-        each(rest, b'}', |rest| {
-            let (Json::String(name), true) = (take_value(rest)?, take_byte(rest, b':')) else { return Err(Malformed) };
-            take_value(rest).map(|value| visit(name, value))
+        take_list(rest, b'}', |rest| {
+            let Json::String(name) = take_value(rest)? else { return Err(Malformed) };
+            if !take_byte(rest, b':') {
+                return Err(Malformed);
+            }
+            let value = take_value(rest)?;
+            visit(name, value);
+            Ok(())
         })
     }
 
+    /// Returns the members of an object in the order of the text. The names still have their escapes.
+    pub fn member_list(self) -> Result<Vec<(&'a [u8], Json<'a>)>, Malformed> {
+        let mut members = Vec::new();
+        self.members(|name, value| members.push((name, value)))?;
+        Ok(members)
+    }
+
+    /// Returns the items of an array.
     pub fn items(self) -> Result<Vec<Json<'a>>, Malformed> {
-        let (Json::Array(rest), mut items) = (self, Vec::new()) else { return Err(Malformed) };
-        each(rest, b']', |rest| take_value(rest).map(|item| items.push(item))).map(|()| items)
+        let Json::Array(rest) = self else { return Err(Malformed) };
+        let mut items = Vec::new();
+        take_list(rest, b']', |rest| {
+            items.push(take_value(rest)?);
+            Ok(())
+        })?;
+        Ok(items)
     }
 
     /// Returns the last member with this name, as the parsers of the SDKs do.
     pub fn member(self, wanted: &str) -> Result<Option<Json<'a>>, Malformed> {
+        let wanted = wanted.as_bytes();
         let mut found = None;
         self.members(|name, value| {
-            let wanted = wanted.as_bytes();
-            if if name.contains(&b'\\') { unescape(name).is_ok_and(|name| name == wanted) } else { name == wanted } {
+            // Unescaping allocates, so a name without escapes is compared as it is.
+            let has_escapes = name.contains(&b'\\');
+            let is_wanted = if has_escapes { unescape(name).is_ok_and(|name| name == wanted) } else { name == wanted };
+            if is_wanted {
                 found = Some(value);
             }
-        })
-        .map(|()| found)
+        })?;
+        Ok(found)
     }
 
+    /// Returns the content of a string, which must be valid UTF-8.
     pub fn text(self) -> Result<String, Malformed> {
         let Json::String(escaped) = self else { return Err(Malformed) };
         String::from_utf8(unescape(escaped)?).map_err(|_| Malformed)
@@ -77,48 +99,72 @@ pub(super) fn unescape(mut rest: &[u8]) -> Result<Vec<u8>, Malformed> {
             b'n' => text.push(b'\n'),
             b'r' => text.push(b'\r'),
             b't' => text.push(b'\t'),
-            b'u' => {
-                let unit = take_unit(&mut rest)?;
-                let mut after_pair = rest.strip_prefix(b"\\u").unwrap_or_default();
-                match char::decode_utf16([unit, take_unit(&mut after_pair).unwrap_or(0)]).next() {
-                    Some(Ok(character)) => {
-                        text.extend(character.encode_utf8(&mut [0; 4]).as_bytes());
-                        rest = if character.len_utf16() == 2 { after_pair } else { rest };
-                    }
-                    _ => text.extend([0xed, 0x80 | (unit >> 6 & 0x3f) as u8, 0x80 | (unit & 0x3f) as u8]),
-                }
-            }
+            b'u' => unescape_unicode(&mut rest, &mut text)?,
             _ => return Err(Malformed),
         }
     }
     Ok(text)
 }
 
-fn take_unit(rest: &mut &[u8]) -> Result<u16, Malformed> {
-    let mut digits = rest.split_off(..4).ok_or(Malformed)?.iter().map(|digit| char::from(*digit).to_digit(16));
-    digits.try_fold(0, |unit, digit| Ok(unit << 4 | digit.ok_or(Malformed)? as u16))
+/// Takes what follows a `\u`, and appends its character to `text`. If the escape starts a surrogate pair, this takes
+/// the second escape too.
+fn unescape_unicode(rest: &mut &[u8], text: &mut Vec<u8>) -> Result<(), Malformed> {
+    let unit = take_unit(rest)?;
+
+    // Without a second escape, 0 stands in for it. That unit completes no pair.
+    let mut after_pair = rest.strip_prefix(b"\\u").unwrap_or_default();
+    let second_unit = take_unit(&mut after_pair).unwrap_or(0);
+
+    match char::decode_utf16([unit, second_unit]).next() {
+        Some(Ok(character)) => {
+            text.extend(character.encode_utf8(&mut [0; 4]).as_bytes());
+            let is_pair = character.len_utf16() == 2;
+            if is_pair {
+                *rest = after_pair;
+            }
+        }
+        // An unpaired surrogate is not a `char`, so the standard library cannot encode it.
+        _ => text.extend([0xed, 0x80 | ((unit >> 6) & 0x3f) as u8, 0x80 | (unit & 0x3f) as u8]),
+    }
+    Ok(())
 }
 
-/// Calls `take` for each part of a list that ends with `close`.
-fn each<'a>(
+/// Takes the four hexadecimal digits of a UTF-16 code unit.
+fn take_unit(rest: &mut &[u8]) -> Result<u16, Malformed> {
+    let digits = rest.split_off(..4).ok_or(Malformed)?;
+    let mut unit = 0;
+    for digit in digits {
+        let value = char::from(*digit).to_digit(16).ok_or(Malformed)?;
+        unit = (unit << 4) | value as u16;
+    }
+    Ok(unit)
+}
+
+/// Calls `take` for each part of a list that is separated by commas and ends with `close`.
+fn take_list<'a>(
     mut rest: &'a [u8],
     close: u8,
     mut take: impl FnMut(&mut &'a [u8]) -> Result<(), Malformed>,
 ) -> Result<(), Malformed> {
     let mut is_first = true;
     while !take_byte(&mut rest, close) {
-        if !std::mem::take(&mut is_first) && !take_byte(&mut rest, b',') {
+        if !is_first && !take_byte(&mut rest, b',') {
             return Err(Malformed);
         }
+        is_first = false;
         take(&mut rest)?;
     }
     Ok(())
 }
 
+/// Takes `byte` and the white space before it. Returns false and takes nothing if something else comes next.
 fn take_byte(rest: &mut &[u8], byte: u8) -> bool {
-    rest.trim_ascii_start().strip_prefix(&[byte]).map(|after| *rest = after).is_some()
+    let Some(after) = rest.trim_ascii_start().strip_prefix(&[byte]) else { return false };
+    *rest = after;
+    true
 }
 
+/// Takes the next value. The content of a string, a number, an array or an object is checked only when it is read.
 fn take_value<'a>(rest: &mut &'a [u8]) -> Result<Json<'a>, Malformed> {
     *rest = rest.trim_ascii_start();
     if take_byte(rest, b'"') {
@@ -130,6 +176,8 @@ fn take_value<'a>(rest: &mut &'a [u8]) -> Result<Json<'a>, Malformed> {
     if take_byte(rest, b'{') {
         return take_nested(rest).map(Json::Object);
     }
+
+    // Any other value is a single word.
     let length = rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte)).count();
     match rest.split_off(..length).unwrap_or_default() {
         b"null" => Ok(Json::Null),
@@ -140,23 +188,32 @@ fn take_value<'a>(rest: &mut &'a [u8]) -> Result<Json<'a>, Malformed> {
     }
 }
 
+/// Takes the rest of a string after its opening quote, and returns it without the closing one.
 fn take_string<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
-    let (text, mut length) = (*rest, 0);
+    let text = *rest;
+    let mut length = 0;
     loop {
         match *text.get(length).ok_or(Malformed)? {
             b'"' => break,
-            byte => length += if byte == b'\\' { 2 } else { 1 },
+            // The escaped byte may be a quote.
+            b'\\' => length += 2,
+            _ => length += 1,
         }
     }
     *rest = &text[length + 1..];
     Ok(&text[..length])
 }
 
+/// Takes the rest of an array or an object after its opening bracket, and returns it with the closing one.
 fn take_nested<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
-    let (text, mut depth) = (*rest, 1usize);
+    let text = *rest;
+    let mut depth = 1usize;
     while depth > 0 {
         match rest.split_off_first().ok_or(Malformed)? {
-            b'"' => _ = take_string(rest)?,
+            // Brackets within a string do not count.
+            b'"' => {
+                take_string(rest)?;
+            }
             b'[' | b'{' => depth += 1,
             b']' | b'}' => depth -= 1,
             _ => {}

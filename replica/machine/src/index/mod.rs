@@ -6,6 +6,17 @@
 //! lends that store to the machine's [`Store`]. A write thus changes the entries at once, a later read in the same call
 //! sees them, and a failed call rolls both back.
 //!
+//! The part of an entry's key before the record's key is its *head*. For the index 3, which has the prefix `user/` and
+//! the field `city`:
+//!
+//! ```text
+//! record   user/ada -> {"city": "Oslo"}
+//!
+//!          table  index        field           suffix
+//! entry    I      00 00 00 03  07 Oslo 00 01   ada      -> 12, the size of the head
+//!          └────────────── head ───────────┘
+//! ```
+//!
 //! Code declares all its indexes at the start of its migration. A new index is *building*: calls maintain it, but
 //! cannot read it, until a job has added the older records. For a small state, that happens within the migration.
 //!
@@ -64,7 +75,7 @@ pub(crate) enum Phase {
     Serving,
 }
 
-/// The entries that one write removes and adds, each with the size of its head.
+/// The keys of the entries that one write removes and adds. Each added one comes with the size of its head.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     removed: Vec<Vec<u8>>,
@@ -90,20 +101,27 @@ impl Indexes {
             return Err(misuse(CANNOT_DECLARE, "only a migration can do that, once and before it writes"));
         }
         let declared = Definition::parse_all(declaration).map_err(|problem| misuse(CANNOT_DECLARE, &problem))?;
+
         let mut catalog = Vec::clone(&self.catalog);
-        for index in catalog.iter_mut().filter(|index| !declared.contains(&index.definition)) {
-            index.state = State::Dropped;
+        for index in &mut catalog {
+            if !declared.contains(&index.definition) {
+                index.state = State::Dropped;
+            }
         }
+
         for definition in declared {
-            if catalog.iter().any(|index| index.definition == definition && index.state != State::Dropped) {
+            let exists = catalog.iter().any(|index| index.definition == definition && index.state != State::Dropped);
+            if exists {
                 continue;
             }
-            let id = (0..CATALOG_MAX as u32).find(|id| catalog.iter().all(|index| index.id != *id));
-            let id = id.filter(|_| catalog.len() < CATALOG_MAX);
-            let id = id.ok_or_else(|| misuse(CANNOT_DECLARE, "too many earlier ones are still being removed"))?;
-            let is_empty = records.under(definition.prefix.as_bytes()).next().is_none();
-            catalog.push(Index { id, definition, state: if is_empty { State::Ready } else { State::Building(None) } });
+            let Some(id) = free_id(&catalog) else {
+                return Err(misuse(CANNOT_DECLARE, "too many earlier ones are still being removed"));
+            };
+            let has_records = records.under(definition.prefix.as_bytes()).next().is_some();
+            let state = if has_records { State::Building(None) } else { State::Ready };
+            catalog.push(Index { id, definition, state });
         }
+
         self.phase = Phase::Repairing;
         self.save(catalog);
         Ok(())
@@ -122,20 +140,35 @@ impl Indexes {
     /// An index cannot hold the value, or is unique and may have its fields already.
     pub fn plan(&mut self, records: &Store, key: &[u8], value: Option<&[u8]>) -> Result<Changes, Failure> {
         self.close_declaration(records);
-        let (mut changes, mut current) = (Changes::default(), None);
+        let mut changes = Changes::default();
+        // The record is read at most once, and only if an index covers its key.
+        let mut lookup = None;
         for index in self.catalog.iter() {
             let Some(suffix) = index.suffix(key) else { continue };
-            let current = current.get_or_insert_with(|| records.get(key)).as_deref().map(|value| &**value);
-            self.steps += [current, value].into_iter().flatten().map(|it| search_steps(index, it)).sum::<u64>();
-            // A build may not have reached a record that it will refuse.
-            let old = current.and_then(|current| index.head(current).ok().flatten());
-            let new = value.map_or(Ok(None), |value| index.head(value)).map_err(|it| cannot_index(index, &it))?;
-            if old == new {
+            let stored = lookup.get_or_insert_with(|| records.get(key));
+            let old_value = stored.as_deref().map(|value| &**value);
+
+            let mut old_head = None;
+            if let Some(old_value) = old_value {
+                self.steps += search_steps(index, old_value);
+                // A build may not have reached a record that it will refuse. Such a record has no entry.
+                old_head = index.head(old_value).unwrap_or(None);
+            }
+            let mut new_head = None;
+            if let Some(new_value) = value {
+                self.steps += search_steps(index, new_value);
+                new_head = index.head(new_value).map_err(|problem| cannot_index(index, &problem))?;
+            }
+            if old_head == new_head {
                 continue;
             }
-            changes.removed.extend(old.map(|head| [&head.bytes, suffix].concat()));
-            if let Some(head) = new {
-                changes.added.push(self.admit(index, &head, suffix)?);
+
+            if let Some(head) = old_head {
+                changes.removed.push([&head.bytes, suffix].concat());
+            }
+            if let Some(head) = new_head {
+                changes.added.push(self.checked_entry(index, &head, suffix)?);
+                // That check cannot see the records that a build has not reached.
                 let may_be_duplicate = index.definition.is_unique && !head.has_null && index.state != State::Ready;
                 if may_be_duplicate && self.phase == Phase::Serving {
                     return Err(still_building(index));
@@ -145,18 +178,24 @@ impl Indexes {
         Ok(changes)
     }
 
+    /// Carries out a [plan](Self::plan).
     pub fn apply(&mut self, Changes { removed, added }: Changes) {
-        removed.iter().for_each(|entry| self.remove(entry));
-        added.iter().for_each(|(entry, head_bytes)| self.add(entry, *head_bytes));
+        for entry in &removed {
+            self.remove(entry);
+        }
+        for (entry, head_bytes) in &added {
+            self.add(entry, *head_bytes);
+        }
     }
 
     /// Returns the key of a record's entry and the size of its head, if the index can take it.
-    fn admit(&self, index: &Index, head: &Head, suffix: &[u8]) -> Result<(Vec<u8>, u16), Failure> {
+    fn checked_entry(&self, index: &Index, head: &Head, suffix: &[u8]) -> Result<(Vec<u8>, u16), Failure> {
         let entry = [&head.bytes, suffix].concat();
         if entry.len() > Store::KEY_BYTES_MAX {
             return Err(cannot_index(index, "its fields and its key together are larger than 4 KiB"));
         }
         let must_be_unique = index.definition.is_unique && !head.has_null;
+        // The record's own entry is no duplicate. A build finds it if a call has written the record meanwhile.
         if must_be_unique && self.tables.under(&head.bytes).any(|(other, _)| other != entry) {
             let Definition { name, fields, .. } = &index.definition;
             let fields = fields.join(" and ");
@@ -170,15 +209,21 @@ impl Indexes {
             out.extend(head_bytes.to_be_bytes());
             current.is_none()
         });
-        self.bytes += if is_new { entry_bytes(entry) } else { 0 };
+        if is_new {
+            self.bytes += entry_bytes(entry);
+        }
         self.steps += ENTRY_STEPS;
     }
 
     fn remove(&mut self, entry: &[u8]) {
-        self.bytes -= if self.tables.delete(entry) { entry_bytes(entry) } else { 0 };
+        let existed = self.tables.delete(entry);
+        if existed {
+            self.bytes -= entry_bytes(entry);
+        }
         self.steps += ENTRY_STEPS;
     }
 
+    /// Replaces the catalog, here and in the system store.
     fn save(&mut self, catalog: Vec<Index>) {
         if catalog == *self.catalog {
             return;
@@ -192,6 +237,14 @@ impl Indexes {
     }
 }
 
+/// Returns the lowest id that no index has, or `None` if the catalog is full.
+fn free_id(catalog: &[Index]) -> Option<u32> {
+    if catalog.len() >= CATALOG_MAX {
+        return None;
+    }
+    (0..CATALOG_MAX as u32).find(|id| catalog.iter().all(|index| index.id != *id))
+}
+
 /// Returns the size that the entry with this key counts for in the quota.
 pub(crate) fn entry_bytes(entry: &[u8]) -> u64 {
     entry.len() as u64 + size_of::<u16>() as u64 + ENTRY_OVERHEAD
@@ -199,10 +252,13 @@ pub(crate) fn entry_bytes(entry: &[u8]) -> u64 {
 
 /// Returns the end of the record's key in an entry, or `None` if the entry is malformed.
 pub(crate) fn suffix_of<'a>(entry: &'a [u8], value: &[u8]) -> Option<&'a [u8]> {
-    entry.get(usize::from(u16::from_be_bytes(value.try_into().ok()?))..)
+    let head_bytes = u16::from_be_bytes(value.try_into().ok()?);
+    entry.get(usize::from(head_bytes)..)
 }
 
+/// Returns the steps for finding the fields of an index in a record.
 fn search_steps(index: &Index, record: &[u8]) -> u64 {
+    // Parsing takes one pass over the record, and each name in a path takes at most one more.
     let passes: usize = index.definition.fields.iter().map(|path| path.split('.').count()).sum();
     ((1 + passes) * record.len().div_ceil(BYTES_PER_STEP)) as u64
 }

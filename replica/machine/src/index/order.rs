@@ -9,6 +9,12 @@
 //! | The number 0.DIGITS × 10^POWER | The tag, POWER + 2¹⁵ in two bytes, each pair of digits plus 1, and 0 |
 //! | A negative number | The tag, and the inverted bytes of the same |
 //! | A string | The tag, its bytes with 0 255 for each 0, and 0 1 |
+//!
+//! ```text
+//! 12.5  = 0.125 × 10²   06  80 02  0d 33  00     the pairs of digits are 12 and 50
+//! -12.5                 04  7f fd  f2 cc  ff
+//! "ab"                  07  61 62  00 01
+//! ```
 
 use std::ops::Range;
 
@@ -36,7 +42,11 @@ pub(super) fn append(out: &mut Vec<u8>, value: Json<'_>) -> Result<(), &'static 
         Json::String(escaped) => {
             out.push(STRING);
             for byte in unescape(escaped).map_err(|_| "a malformed string")? {
-                out.extend_from_slice(&[byte, 255][..if byte == 0 { 2 } else { 1 }]);
+                out.push(byte);
+                // A 0 within the string must sort after `STRING_END`, which also starts with 0.
+                if byte == 0 {
+                    out.push(255);
+                }
             }
             out.extend(STRING_END);
         }
@@ -56,31 +66,47 @@ pub(super) fn tags_of_type(value: Json<'_>) -> Range<u8> {
     }
 }
 
+/// Appends the encoding of a number. Returns `None` if it is malformed, or if its power does not fit in two bytes.
 fn append_number(out: &mut Vec<u8>, word: &[u8]) -> Option<()> {
+    // The word has the form `-WHOLE.FRACTIONeEXPONENT`, in which only the whole part is required.
     let word = str::from_utf8(word).ok()?;
-    let (is_negative, word) = word.strip_prefix('-').map_or((false, word), |rest| (true, rest));
-    let (mantissa, exponent) = word.split_once(['e', 'E']).unwrap_or((word, "0"));
+    let is_negative = word.starts_with('-');
+    let magnitude = word.strip_prefix('-').unwrap_or(word);
+    let (mantissa, exponent) = magnitude.split_once(['e', 'E']).unwrap_or((magnitude, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
     let are_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-    let exponent: i32 = exponent.parse().ok().filter(|_| are_digits(whole) && are_digits(fraction))?;
+    if !are_digits(whole) || !are_digits(fraction) {
+        return None;
+    }
+    let exponent: i32 = exponent.parse().ok()?;
 
+    // Equal numbers must have equal encodings, so the zeros at both ends of the digits are left out.
     let digits = || whole.bytes().chain(fraction.bytes()).map(|digit| digit - b'0');
-    let Some(leading) = digits().position(|digit| digit != 0) else {
+    let Some(leading_zeros) = digits().position(|digit| digit != 0) else {
         out.push(ZERO);
         return Some(());
     };
-    let trailing = digits().rev().take_while(|digit| *digit == 0).count();
-    let power = i16::try_from(i64::from(exponent) + whole.len() as i64 - leading as i64).ok()?;
+    let trailing_zeros = digits().rev().take_while(|digit| *digit == 0).count();
+    let mut significant = digits().take(whole.len() + fraction.len() - trailing_zeros).skip(leading_zeros);
+    let power = i16::try_from(i64::from(exponent) + whole.len() as i64 - leading_zeros as i64).ok()?;
+
     out.push(if is_negative { NEGATIVE } else { POSITIVE });
-    let start = out.len();
-    out.extend((power.cast_unsigned() ^ 1 << 15).to_be_bytes());
-    let mut significant = digits().take(whole.len() + fraction.len() - trailing).skip(leading);
+    let magnitude_start = out.len();
+    // Flipping the sign bit adds 2¹⁵, so negative powers sort before positive ones.
+    let biased_power = power.cast_unsigned() ^ (1 << 15);
+    out.extend(biased_power.to_be_bytes());
     while let Some(first) = significant.next() {
-        out.push(10 * first + significant.next().unwrap_or(0) + 1);
+        let second = significant.next().unwrap_or(0);
+        // The added 1 keeps every pair above the 0 that ends the digits.
+        out.push(10 * first + second + 1);
     }
     out.push(0);
+
+    // Among negative numbers, the larger magnitude comes first.
     if is_negative {
-        out[start..].iter_mut().for_each(|byte| *byte = !*byte);
+        for byte in &mut out[magnitude_start..] {
+            *byte = !*byte;
+        }
     }
     Some(())
 }

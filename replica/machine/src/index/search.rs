@@ -67,29 +67,37 @@ impl Store {
 
     /// Is [`Store::search`] with a further limit on the number of records.
     pub(crate) fn search_up_to(&self, name: &str, search: &[u8], most: usize) -> Result<Found<'_>, Failure> {
-        let is_it = |index: &&Index| index.definition.name == name && index.state != State::Dropped;
-        let found = self.indexes.as_deref().and_then(|all| Some((&all.tables, all.catalog.iter().find(is_it)?)));
-        let (tables, index) = found.ok_or_else(|| {
+        let Some((tables, index)) = self.declared_index(name) else {
             let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX + 1)];
-            misuse(CANNOT_SEARCH, &format!("the machine declares no index \"{name}\""))
-        })?;
+            return Err(misuse(CANNOT_SEARCH, &format!("the machine declares no index \"{name}\"")));
+        };
         let Search { start, end, is_reverse, limit } = Search::parse(index, search)?;
         let limit = limit.min(most);
         if index.state != State::Ready {
             return Err(still_building(index));
         }
+
         let (found, next) = if is_reverse {
             self.page(index, tables.range_back(&start, Some(&end)), limit)
         } else {
             self.page(index, tables.range(Bound::Included(&start), Bound::Excluded(&end)), limit)
         };
-        // The entry after the page decides whether there is a cursor.
+
+        // A live query depends on the entry after the page too, because that decides whether there is a cursor.
         match next {
             Some(next) if is_reverse => self.note_entries(&next, &end),
             Some(next) => self.note_entries(&start, &[&*next, &[0]].concat()),
             None => self.note_entries(&start, &end),
         }
         Ok(found)
+    }
+
+    /// Returns the system store, which has the entries, and the index with this name unless it is dropped.
+    fn declared_index(&self, name: &str) -> Option<(&Store, &Index)> {
+        let indexes = self.indexes.as_deref()?;
+        let index =
+            indexes.catalog.iter().find(|index| index.definition.name == name && index.state != State::Dropped)?;
+        Some((&indexes.tables, index))
     }
 
     /// Returns a page, and the entry after it.
@@ -99,13 +107,17 @@ impl Store {
         entries: impl Iterator<Item = (Key<'e>, Stored<'e>)>,
         limit: usize,
     ) -> (Found<'_>, Option<Key<'e>>) {
-        let (mut found, mut bytes, mut last) = (Found::default(), 0, Key::from(&[][..]));
-        let (mut key, prefix_bytes) = (index.definition.prefix.clone().into_bytes(), index.definition.prefix.len());
+        let mut found = Found::default();
+        let mut bytes = 0;
+        let mut last_entry = Key::from(&[][..]);
+        // The keys of all records are built in this buffer, after the prefix that they share.
+        let mut key = index.definition.prefix.clone().into_bytes();
+        let prefix_bytes = key.len();
+
         for (count, (entry, value)) in entries.enumerate() {
-            if count == limit || bytes > PAGE_BYTES {
-                let mut cursor = String::new();
-                last.iter().skip(index.start().len()).for_each(|byte| _ = write!(cursor, "{byte:02x}"));
-                found.cursor = Some(cursor);
+            let is_full = count == limit || bytes > PAGE_BYTES;
+            if is_full {
+                found.cursor = Some(cursor_at(index, &last_entry));
                 return (found, Some(entry));
             }
             key.truncate(prefix_bytes);
@@ -115,53 +127,68 @@ impl Store {
                 bytes += key.len() + record.len();
                 found.records.push(record);
             }
-            last = entry;
+            last_entry = entry;
         }
         (found, None)
     }
 }
 
 impl Search {
+    /// Reads the JSON object that [`Store::search`] describes.
     fn parse(index: &Index, text: &[u8]) -> Result<Search, Failure> {
         let invalid = |problem: &str| misuse(&format!("{CANNOT_SEARCH} {}", index.definition.name), problem);
         if text.len() > SEARCH_BYTES_MAX {
             return Err(Failure::rejected("the search or its cursor is larger than 64 KiB"));
         }
-        let mut members = Vec::new();
-        let visited = Json::parse(text).and_then(|all| all.members(|name, value| members.push((name, value))));
-        visited.map_err(|_| invalid("the search is not a JSON object"))?;
+        let members = Json::parse(text).and_then(Json::member_list);
+        let mut members = members.map_err(|_| invalid("the search is not a JSON object"))?;
         members.retain(|(_, value)| *value != Json::Null);
 
-        let equal = members.iter().rfind(|(name, _)| *name == b"equal").map_or(Ok(Vec::new()), |(_, it)| it.items());
-        let equal = equal.map_err(|_| invalid("equal is not an array"))?;
-        let followed_by = |mut key: Vec<u8>, (position, value): (usize, Json<'_>)| {
-            let field = index
-                .definition
-                .fields
-                .get(position)
-                .ok_or_else(|| invalid("the search has more values than the index has fields"))?;
+        // Appends the value for the field at a position to the start of an entry.
+        let with_field = |mut key: Vec<u8>, position: usize, value: Json<'_>| -> Result<Vec<u8>, Failure> {
+            let Some(field) = index.definition.fields.get(position) else {
+                return Err(invalid("the search has more values than the index has fields"));
+            };
             order::append(&mut key, value).map_err(|kind| invalid(&format!("the value for {field} is {kind}")))?;
-            Ok::<_, Failure>(key)
+            Ok(key)
         };
-        let base = equal.iter().copied().enumerate().try_fold(index.start(), followed_by)?;
+
+        // The member `equal` comes first, because it decides which field the bounds apply to. Every entry in the range
+        // starts with `base`.
+        let equal = match members.iter().rfind(|(name, _)| *name == b"equal") {
+            Some((_, list)) => list.items().map_err(|_| invalid("equal is not an array"))?,
+            None => Vec::new(),
+        };
+        let mut base = index.start();
+        for (position, value) in equal.iter().enumerate() {
+            base = with_field(base, position, *value)?;
+        }
+
         let mut search = Search { end: after(&base), start: base.clone(), is_reverse: false, limit: LIMIT_DEFAULT };
         let mut cursor = None;
         for (name, value) in members {
             match (name, value) {
                 (b"gt" | b"gte" | b"lt" | b"lte", _) | (b"prefix", Json::String(_)) => {
-                    let bound = followed_by(base.clone(), (equal.len(), value))?;
+                    let bound = with_field(base.clone(), equal.len(), value)?;
+                    // The open side of the range ends where the values of the bound's type do.
                     let tags = order::tags_of_type(value);
-                    let [least, beyond] = [tags.start, tags.end].map(|tag| [&base[..], &[tag]].concat());
-                    match (name, bound.strip_suffix(&order::STRING_END)) {
-                        (b"gt", _) => search.narrow(after(&bound), beyond),
-                        (b"gte", _) => search.narrow(bound, beyond),
-                        (b"lt", _) => search.narrow(least, bound),
-                        (b"prefix", Some(open)) => search.narrow(open.to_vec(), after(open)),
-                        _ => search.narrow(least, after(&bound)),
+                    let type_start = [&base[..], &[tags.start]].concat();
+                    let type_end = [&base[..], &[tags.end]].concat();
+                    // Without its end, the encoding of a string is the start of those of all its continuations.
+                    let unterminated = bound.strip_suffix(&order::STRING_END);
+                    match (name, unterminated) {
+                        (b"gt", _) => search.narrow(after(&bound), type_end),
+                        (b"gte", _) => search.narrow(bound, type_end),
+                        (b"lt", _) => search.narrow(type_start, bound),
+                        (b"prefix", Some(prefix)) => search.narrow(prefix.to_vec(), after(prefix)),
+                        // Only `lte` is left.
+                        _ => search.narrow(type_start, after(&bound)),
                     }
                 }
                 (b"reverse", Json::Bool(is_reverse)) => search.is_reverse = is_reverse,
-                (b"limit", _) => search.limit = limit(value).ok_or_else(|| invalid("limit must be from 1 to 1,000"))?,
+                (b"limit", _) => {
+                    search.limit = parse_limit(value).ok_or_else(|| invalid("limit must be from 1 to 1,000"))?
+                }
                 (b"cursor", Json::String(b"")) | (b"equal", _) => {}
                 // A client has supplied the cursor, so a bad one is no bug in the machine.
                 (b"cursor", _) => cursor = Some(from_hex(value).ok_or_else(|| Failure::rejected("invalid cursor"))?),
@@ -171,14 +198,21 @@ impl Search {
                 }
             }
         }
-        match cursor.map(|cursor| [index.start(), cursor].concat()) {
-            Some(last) if search.is_reverse => search.end = search.end.min(last),
-            Some(last) => search.start = search.start.max([last, vec![0]].concat()),
-            None => {}
+
+        // The cursor comes last, because the direction decides which end of the range it moves.
+        if let Some(cursor) = cursor {
+            let last_entry = [index.start(), cursor].concat();
+            if search.is_reverse {
+                search.end = search.end.min(last_entry);
+            } else {
+                let next_key = [last_entry, vec![0]].concat();
+                search.start = search.start.max(next_key);
+            }
         }
         Ok(search)
     }
 
+    /// Intersects the range with another one.
     fn narrow(&mut self, start: Vec<u8>, end: Vec<u8>) {
         self.start = std::mem::take(&mut self.start).max(start);
         self.end = std::mem::take(&mut self.end).min(end);
@@ -191,14 +225,30 @@ fn after(start: &[u8]) -> Vec<u8> {
     [&start[..last], &[start[last] + 1]].concat()
 }
 
-fn limit(value: Json<'_>) -> Option<usize> {
+fn parse_limit(value: Json<'_>) -> Option<usize> {
     let Json::Number(digits) = value else { return None };
-    str::from_utf8(digits).ok()?.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit))
+    let limit: usize = str::from_utf8(digits).ok()?.parse().ok()?;
+    if (1..=LIMIT_MAX).contains(&limit) { Some(limit) } else { None }
 }
 
+/// Returns the cursor of a page that ends with this entry. It leaves out the table and the id of the index.
+fn cursor_at(index: &Index, entry: &[u8]) -> String {
+    let mut cursor = String::new();
+    for byte in entry.iter().skip(index.start().len()) {
+        let _ = write!(cursor, "{byte:02x}");
+    }
+    cursor
+}
+
+/// Decodes a string that has two hexadecimal digits for each byte.
 fn from_hex(value: Json<'_>) -> Option<Vec<u8>> {
     let Json::String(digits) = value else { return None };
     let (pairs, []) = digits.as_chunks() else { return None };
-    let digit = |digit: u8| char::from(digit).to_digit(16);
-    pairs.iter().map(|&[high, low]| Some((digit(high)? << 4 | digit(low)?) as u8)).collect()
+    let mut bytes = Vec::new();
+    for &[high, low] in pairs {
+        let high = char::from(high).to_digit(16)?;
+        let low = char::from(low).to_digit(16)?;
+        bytes.push(((high << 4) | low) as u8);
+    }
+    Some(bytes)
 }

@@ -53,12 +53,16 @@ impl StateMachine for KeyValue {
         let Some((version, value)) = value.split_first_chunk() else {
             return Err("the value has no version");
         };
-        match u64::from_le_bytes(*version) {
-            _ if key.is_empty() => Err("the key is empty"),
-            1..=COUNT_MAX if value.len() <= REQUEST_BYTES_MAX => Ok(()),
-            1..=COUNT_MAX => Err("the value is larger than a request"),
-            _ => Err("the version is out of range"),
+        if key.is_empty() {
+            return Err("the key is empty");
         }
+        if !(1..=COUNT_MAX).contains(&u64::from_le_bytes(*version)) {
+            return Err("the version is out of range");
+        }
+        if value.len() > REQUEST_BYTES_MAX {
+            return Err("the value is larger than a request");
+        }
+        Ok(())
     }
 }
 
@@ -131,10 +135,14 @@ fn execute(request: KvRequest<&[u8]>, store: &mut Store, budget: &mut ReplyBudge
             true => KvReply::Deleted,
             false => KvReply::Missing,
         },
-        KvRequest::CompareAndSet { key, expected, value } => match store.get(key) {
-            current if holds(&expected, current.as_deref()) => KvReply::Written { version: put(key, value, store) },
-            current => bounded(KvReply::Mismatch { current: current.as_deref().map(versioned) }, budget),
-        },
+        KvRequest::CompareAndSet { key, expected, value } => {
+            let current = store.get(key);
+            if holds(&expected, current.as_deref()) {
+                KvReply::Written { version: put(key, value, store) }
+            } else {
+                bounded(KvReply::Mismatch { current: current.as_deref().map(versioned) }, budget)
+            }
+        }
         KvRequest::Scan(scan) => scan::scan(&scan, store, budget),
         KvRequest::Transaction(transaction) => transaction::execute(&transaction, store, budget),
     }
@@ -143,7 +151,7 @@ fn execute(request: KvRequest<&[u8]>, store: &mut Store, budget: &mut ReplyBudge
 /// Charges the value in a reply to the budget, or replaces the reply with `Omitted` if it does not fit. This hides no
 /// write, because only requests that changed nothing return a value.
 fn bounded(reply: KvReply, budget: &mut ReplyBudget) -> KvReply {
-    let value = match &reply {
+    let value_bytes = match &reply {
         KvReply::Found(found) | KvReply::Mismatch { current: Some(found) } => found.value.len(),
         KvReply::Written { .. }
         | KvReply::Missing
@@ -155,7 +163,7 @@ fn bounded(reply: KvReply, budget: &mut ReplyBudget) -> KvReply {
         | KvReply::Transaction(_)
         | KvReply::TooLarge => 0,
     };
-    if budget.take(value) { reply } else { KvReply::Omitted }
+    if budget.take(value_bytes) { reply } else { KvReply::Omitted }
 }
 
 fn get(key: &[u8], store: &Store) -> KvReply {
@@ -172,6 +180,7 @@ fn put(key: &[u8], value: &[u8], store: &mut Store) -> u64 {
     })
 }
 
+/// Returns whether a key's stored value is as expected. A missing key has the version 0.
 fn holds(expected: &Expected<&[u8]>, current: Option<&Value>) -> bool {
     match expected {
         Expected::Version(expected) => *expected == current.map_or(0, version),
@@ -194,6 +203,7 @@ pub(crate) fn raise_version(stored: &mut [u8], by: u64) {
     }
 }
 
+/// Splits a stored value into its version and the client's value.
 fn versioned(stored: &Value) -> Versioned {
     Versioned { value: stored.slice_ref(&stored[VERSION_BYTES..]), version: version(stored) }
 }

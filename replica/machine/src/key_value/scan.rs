@@ -25,18 +25,17 @@ pub(super) fn scan(scan: &Scan<&[u8]>, store: &Store, budget: &mut ReplyBudget) 
         } else {
             versioned(&stored)
         };
-        let entry = ENTRY_BYTES + key.len() + found.value.len();
-        let full = page.entries.len() >= scan.limit as usize
-            || (bytes + entry > REPLY_ENTRIES_BYTES_MAX && !page.entries.is_empty());
-        if full || !budget.take(entry) {
+        let entry_bytes = ENTRY_BYTES + key.len() + found.value.len();
+        let is_at_limit = page.entries.len() >= scan.limit as usize;
+        let is_too_large = bytes + entry_bytes > REPLY_ENTRIES_BYTES_MAX && !page.entries.is_empty();
+        if is_at_limit || is_too_large || !budget.take(entry_bytes) {
             page.next = Some(Bytes::copy_from_slice(&key));
             break;
         }
-        bytes += entry;
+        bytes += entry_bytes;
         page.entries.push(Entry { key: Bytes::copy_from_slice(&key), found });
     }
-    match page.entries.is_empty() && page.next.is_some() {
-        true => KvReply::Omitted,
-        false => KvReply::Scanned(page),
-    }
+
+    let omits_first_entry = page.entries.is_empty() && page.next.is_some();
+    if omits_first_entry { KvReply::Omitted } else { KvReply::Scanned(page) }
 }

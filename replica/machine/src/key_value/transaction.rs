@@ -69,8 +69,10 @@ fn bytes_read(operations: &[KvOperation<&[u8]>], store: &Store) -> usize {
                 written.insert(key, 0);
             }
             KvOperation::Get { key } => {
-                let stored = || store.get(key).map_or(0, |stored| stored.len() - VERSION_BYTES);
-                bytes += written.get(key).copied().unwrap_or_else(stored);
+                bytes += match written.get(key) {
+                    Some(written_bytes) => *written_bytes,
+                    None => store.get(key).map_or(0, |stored| stored.len() - VERSION_BYTES),
+                };
             }
         }
     }

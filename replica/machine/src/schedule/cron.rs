@@ -1,4 +1,15 @@
 //! Cron expressions, which select minutes of a calendar without zones.
+//!
+//! Each field becomes a set, in which the bit `n` stands for the value `n`:
+//!
+//! ```text
+//! field              text      values
+//! minute             */15      0, 15, 30, 45
+//! hour               9-11      9, 10, 11
+//! day of the month   *         1 to 31
+//! month              jan,jul   1, 7
+//! day of the week    fri-sun   5, 6, 0
+//! ```
 
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -70,9 +81,16 @@ impl Cron {
             weekdays: WEEKDAY.parse(weekday)?,
             takes_either_day: day != "*" && weekday != "*",
         };
+
+        // Every month has each day of the week. Otherwise, the earliest day must exist in one of the months. 2028 is a
+        // leap year, so the 29th of February counts.
         let first_day = cron.days.trailing_zeros() as i8;
-        let is_in_leap_year = |month| has(cron.months, month) && Date::new(2028, month, first_day).is_ok();
-        if cron.takes_either_day || (1..=12).any(is_in_leap_year) { Ok(cron) } else { Err("it matches no date".into()) }
+        let has_first_day = |month| has(cron.months, month) && Date::new(2028, month, first_day).is_ok();
+        let matches_a_date = cron.takes_either_day || (1..=12).any(has_first_day);
+        if !matches_a_date {
+            return Err("it matches no date".into());
+        }
+        Ok(cron)
     }
 
     pub fn has_every_hour(&self) -> bool {
@@ -82,77 +100,122 @@ impl Cron {
     /// Returns the first matching time at or after `start`, unless that is after the year 9999. Both are in seconds
     /// since 1970 on a clock that never changes.
     pub fn first_from(&self, start: i64) -> Option<i64> {
-        let start = (start + 59).div_euclid(60);
-        let (mut day, mut earliest) = (start.div_euclid(MINUTES_PER_DAY), start.rem_euclid(MINUTES_PER_DAY));
+        let start_minute = (start + 59).div_euclid(60);
+        let mut day = start_minute.div_euclid(MINUTES_PER_DAY);
+        let mut earliest_minute = start_minute.rem_euclid(MINUTES_PER_DAY);
         loop {
-            let date = Offset::UTC.to_datetime(Timestamp::from_second(day * MINUTES_PER_DAY * 60).ok()?).date();
+            let midnight = Timestamp::from_second(day * MINUTES_PER_DAY * 60).ok()?;
+            let date = Offset::UTC.to_datetime(midnight).date();
             if !has(self.months, date.month()) {
+                // No day of this month matches, so the search skips to its last one.
                 day += i64::from(date.days_in_month() - date.day());
             } else if self.has_day(date)
-                && let Some(minute) = self.minute_from(earliest)
+                && let Some(minute) = self.minute_from(earliest_minute)
             {
                 return Some((day * MINUTES_PER_DAY + minute) * 60);
             }
-            (day, earliest) = (day + 1, 0);
+            day += 1;
+            earliest_minute = 0;
         }
     }
 
     fn has_day(&self, date: Date) -> bool {
-        let (by_month, by_week) =
-            (has(self.days, date.day()), has(self.weekdays, date.weekday().to_sunday_zero_offset()));
+        let by_month = has(self.days, date.day());
+        let by_week = has(self.weekdays, date.weekday().to_sunday_zero_offset());
         if self.takes_either_day { by_month || by_week } else { by_month && by_week }
     }
 
     /// Returns the first matching minute of a day at or after this one.
     fn minute_from(&self, earliest: i64) -> Option<i64> {
-        let first = |set: u64, from: i64| (set >> from != 0).then(|| from + i64::from((set >> from).trailing_zeros()));
         let hour = earliest / 60;
-        match first(self.minutes, earliest % 60) {
-            Some(minute) if has(self.hours, hour as i8) => Some(hour * 60 + minute),
-            _ => Some(first(self.hours, hour + 1)? * 60 + first(self.minutes, 0)?),
+        if has(self.hours, hour as i8)
+            && let Some(minute) = least_from(self.minutes, earliest % 60)
+        {
+            return Some(hour * 60 + minute);
         }
+        let later_hour = least_from(self.hours, hour + 1)?;
+        let first_minute = least_from(self.minutes, 0)?;
+        Some(later_hour * 60 + first_minute)
     }
 }
 
 impl Field {
+    /// Reads a list of items with commas between them, and returns the set of all their values.
     fn parse(&self, list: &str) -> Result<u64, String> {
         let Field { name, least, most, .. } = self;
-        list.split(',').try_fold(0, |set, item| match self.item(item) {
-            Some(values) => Ok(set | values),
-            None => Err(format!("the {name} \"{item}\" is not a value, a range or a step within {least}-{most}")),
-        })
+        let mut set = 0;
+        for item in list.split(',') {
+            let Some(values) = self.item(item) else {
+                return Err(format!("the {name} \"{item}\" is not a value, a range or a step within {least}-{most}"));
+            };
+            set |= values;
+        }
+        Ok(set)
     }
 
-    /// Reads `*`, `VALUE` or `VALUE-VALUE`, each with an optional `/STEP`.
+    /// Reads `*`, `VALUE` or `VALUE-VALUE`, each with an optional `/STEP`. Returns the set of its values.
     fn item(&self, item: &str) -> Option<u64> {
         let (range, step) = match item.split_once('/') {
-            Some((range, step)) => (range, Some(number(step).filter(|step| (1..=self.most + 1).contains(step))?)),
+            Some((range, step)) => (range, Some(number(step)?)),
             None => (item, None),
         };
-        let (first, last) = match range.split_once('-') {
-            _ if range == "*" => (self.least, self.most),
-            Some((first, last)) => match (self.value(first)?, self.value(last)?) {
-                (first, 0) if self.wraps && first > 0 => (first, self.most + 1),
-                ends => ends,
-            },
-            None if step.is_some() => (self.value(range)?, self.most),
-            None => (self.value(range)?, self.value(range)?),
+        if step.is_some_and(|step| step == 0 || step > self.most + 1) {
+            return None;
+        }
+
+        let (first, last) = if range == "*" {
+            (self.least, self.most)
+        } else if let Some((first, last)) = range.split_once('-') {
+            let first = self.value(first)?;
+            let last = self.value(last)?;
+            // In `fri-sun`, Sunday is the end of the week.
+            let ends_with_wrap = self.wraps && first > 0 && last == 0;
+            if ends_with_wrap { (first, self.most + 1) } else { (first, last) }
+        } else {
+            // With a step, a single value is the start of a range that runs to the end.
+            let value = self.value(range)?;
+            if step.is_some() { (value, self.most) } else { (value, value) }
         };
-        let values = (first..=last).step_by(step.unwrap_or(1).into());
-        values.map(|value| 1 << if value > self.most { self.least } else { value }).reduce(|set, bit| set | bit)
+        if first > last {
+            return None;
+        }
+
+        let mut set = 0;
+        for value in (first..=last).step_by(step.unwrap_or(1).into()) {
+            let wrapped = if value > self.most { self.least } else { value };
+            set |= 1 << wrapped;
+        }
+        Some(set)
     }
 
+    /// Reads a name or a number that the field allows.
     fn value(&self, text: &str) -> Option<u8> {
-        let named = self.words.iter().position(|word| word.eq_ignore_ascii_case(text));
-        let value = named.map(|position| self.least + position as u8).or_else(|| number(text))?;
-        (self.least..=self.most + u8::from(self.wraps)).contains(&value).then_some(value)
+        let value = match self.words.iter().position(|word| word.eq_ignore_ascii_case(text)) {
+            Some(position) => self.least + position as u8,
+            None => number(text)?,
+        };
+        let highest = if self.wraps { self.most + 1 } else { self.most };
+        if (self.least..=highest).contains(&value) { Some(value) } else { None }
     }
 }
 
 fn number(text: &str) -> Option<u8> {
-    text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
+    // `parse` alone would accept a leading `+`.
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
+}
+
+/// Returns the least value in a set that is at or above `from`.
+fn least_from(set: u64, from: i64) -> Option<i64> {
+    let rest = set >> from;
+    if rest == 0 {
+        return None;
+    }
+    Some(from + i64::from(rest.trailing_zeros()))
 }
 
 fn has(set: u64, value: i8) -> bool {
-    set >> value & 1 == 1
+    (set >> value) & 1 == 1
 }
