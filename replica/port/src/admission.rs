@@ -80,7 +80,11 @@ impl Router {
     /// Returns whether to close a connection on which a write has been blocked for some time.
     pub(crate) fn gives_up_writing(&self, account: &Account, waited: Duration) -> bool {
         // A gateway does not wait for a paused client, which may hold one of its few event streams.
-        (self.backend.replica().is_none() && waited >= WRITE_TIMEOUT) || self.capacity.gives_up_on(account, waited)
+        let is_gateway = self.backend.replica().is_none();
+        if is_gateway && waited >= WRITE_TIMEOUT {
+            return true;
+        }
+        self.capacity.gives_up_on(account, waited)
     }
 
     /// Returns whether the port speaks HTTP/2. On a gateway's web port, such a connection could keep its pinned seat by

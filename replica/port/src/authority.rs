@@ -59,6 +59,7 @@ impl AuthorityFilter {
 
     /// Takes the next input. Returns what h2 must read in its place, unless that is the same.
     pub fn replace(&mut self, input: &[u8]) -> Option<Vec<u8>> {
+        // The bytes that the last call held back come first.
         let mut joined = std::mem::take(&mut self.held);
         let input = if joined.is_empty() {
             input
@@ -66,23 +67,32 @@ impl AuthorityFilter {
             joined.extend_from_slice(input);
             &joined
         };
-        let (mut output, mut copied, mut position) = (Vec::new(), 0, 0);
+
+        // `output` stands for the input before `copied`. The input from there to `position` passes unchanged.
+        let mut output = Vec::new();
+        let mut copied = 0;
+        let mut position = 0;
         loop {
             let passed = self.passing.min(input.len() - position);
-            (position, self.passing) = (position + passed, self.passing - passed);
+            position += passed;
+            self.passing -= passed;
+
+            // A frame starts with three bytes for its length, one for its type and one for its flags.
             let Some((head, rest)) = input[position..].split_first_chunk::<FRAME_HEADER_BYTES>() else { break };
             let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
             if head[3] == HEADERS {
                 let Some(payload) = rest.get(..length.min(SEARCHED_BYTES)) else { break };
-                if let Some((bytes, amended)) = amend(head, length, payload) {
+                if let Some((replaced_bytes, amended)) = amend(head, length, payload) {
                     output.extend_from_slice(&input[copied..position]);
                     output.extend(amended);
-                    copied = position + bytes;
+                    copied = position + replaced_bytes;
                 }
             }
             self.passing = FRAME_HEADER_BYTES + length;
         }
-        if joined.is_empty() && copied == 0 && position == input.len() {
+
+        let is_unchanged = joined.is_empty() && copied == 0 && position == input.len();
+        if is_unchanged {
             return None;
         }
         output.extend_from_slice(&input[copied..position]);
@@ -94,21 +104,40 @@ impl AuthorityFilter {
 /// Takes the start of a HEADERS frame. If its authority is irregular, returns the number of bytes up to the end of that
 /// value, and their replacement.
 fn amend(head: &[u8; FRAME_HEADER_BYTES], length: usize, payload: &[u8]) -> Option<(usize, Vec<u8>)> {
-    let has = |flag| head[4] & flag != 0;
-    let padding = if has(PADDED) { usize::from(*payload.first()?) } else { 0 };
-    let payload = &payload[..length.checked_sub(padding)?.min(payload.len())];
-    let mut block = payload.get(usize::from(has(PADDED)) + usize::from(has(PRIORITY)) * PRIORITY_BYTES..)?;
+    // The header block lies between two optional fields and the padding.
+    let flags = head[4];
+    let mut block_start = 0;
+    let mut padding = 0;
+    if flags & PADDED != 0 {
+        padding = usize::from(*payload.first()?);
+        block_start += 1;
+    }
+    if flags & PRIORITY != 0 {
+        block_start += PRIORITY_BYTES;
+    }
+    let block_end = length.checked_sub(padding)?.min(payload.len());
+    let mut block = payload.get(block_start..block_end)?;
+
     skip_to_authority(&mut block)?;
-    let start = payload.len() - block.len();
+    let value_start = block_end - block.len();
     let value = Literal::take(&mut block)?.decode()?;
+    let value_end = block_end - block.len();
     if Authority::try_from(&*value).is_ok() {
         return None;
     }
-    let (end, dashes) = (payload.len() - block.len(), dashes(value.len()));
-    let [0, length @ ..] = u32::try_from(length - (end - start) + dashes.len()).ok()?.to_be_bytes() else {
-        return None;
-    };
-    Some((FRAME_HEADER_BYTES + end, [&length, &head[length.len()..], &payload[..start], &dashes].concat()))
+
+    let dashes = dashes(value.len());
+    debug_assert_eq!(
+        Literal::take(&mut &dashes[..]).map(|literal| literal.bytes.len()),
+        Some(value.len()),
+        "the replacement must have the decoded length of the authority, or the HPACK tables diverge"
+    );
+
+    // The dashes have no Huffman code, so the frame's length may change. It must still fit in three bytes.
+    let new_length = u32::try_from(length - (value_end - value_start) + dashes.len()).ok()?;
+    let [0, length_field @ ..] = new_length.to_be_bytes() else { return None };
+    let amended = [&length_field, &head[length_field.len()..], &payload[..value_start], &dashes].concat();
+    Some((FRAME_HEADER_BYTES + value_end, amended))
 }
 
 /// Advances a header block to the literal value of its authority. A value from the table was judged when it was added.
@@ -118,15 +147,18 @@ fn skip_to_authority(block: &mut &[u8]) -> Option<()> {
             0x80.. => (7, false), // An indexed field.
             0x40.. => (6, true),  // A literal that is added to the table.
             0x20.. => (5, false), // A new size of the table.
-            _ => (4, true),
+            _ => (4, true),       // A literal that is not added.
         };
         let index = take_integer(block, prefix_bits)?;
-        if has_value {
-            if index == NAME_INDEX || (index == 0 && Literal::take(block)?.is_authority()) {
-                return Some(());
-            }
-            Literal::take(block)?;
+        if !has_value {
+            continue;
         }
+        // The index 0 means that the name follows as a literal.
+        let is_authority = if index == 0 { Literal::take(block)?.is_authority() } else { index == NAME_INDEX };
+        if is_authority {
+            return Some(());
+        }
+        let _other_value = Literal::take(block)?;
     }
 }
 
@@ -137,6 +169,7 @@ fn take_integer(block: &mut &[u8], prefix_bits: u8) -> Option<usize> {
     if value < full {
         return Some(value);
     }
+    // The rest follows in groups of seven bits. The highest bit of a byte says whether another one follows.
     for shift in [0, 7, 14, 21] {
         let byte = block.split_off_first()?;
         value += usize::from(byte & 0x7f) << shift;
@@ -149,6 +182,7 @@ fn take_integer(block: &mut &[u8], prefix_bits: u8) -> Option<usize> {
 
 /// Returns the HPACK string of this many dashes.
 fn dashes(count: usize) -> Vec<u8> {
+    // The length comes first, in the form that `take_integer` reads, with a prefix of seven bits.
     let mut string = vec![count.min(0x7f) as u8];
     if let Some(mut rest) = count.checked_sub(0x7f) {
         while rest >= 0x80 {
@@ -183,18 +217,29 @@ impl<'a> Literal<'a> {
         if !self.is_huffman {
             return Some(Cow::Borrowed(self.bytes));
         }
-        // `rank` is the position of the bits so far among the codes and prefixes of their length.
-        let (mut text, mut bits, mut rank, mut is_padding) = (Vec::new(), 0, 0, true);
-        for bit in self.bytes.iter().flat_map(|byte| (0..8).rev().map(move |shift| byte >> shift & 1)) {
+
+        let mut text = Vec::new();
+        // The number of bits since the last character.
+        let mut bits = 0;
+        // The position of those bits among the codes and prefixes of their length. The codes come first.
+        let mut rank = 0;
+        let mut are_all_ones = true;
+        for bit in self.bytes.iter().flat_map(|byte| (0..8).rev().map(move |shift| (byte >> shift) & 1)) {
             let characters = HUFFMAN.get(bits)?;
             rank = 2 * rank + usize::from(bit);
             if let Some(character) = characters.get(rank) {
                 text.push(*character);
-                (bits, rank, is_padding) = (0, 0, true);
+                bits = 0;
+                rank = 0;
+                are_all_ones = true;
             } else {
-                (bits, rank, is_padding) = (bits + 1, rank - characters.len(), is_padding && bit == 1);
+                bits += 1;
+                rank -= characters.len();
+                are_all_ones &= bit == 1;
             }
         }
-        (bits < 8 && is_padding).then_some(Cow::Owned(text))
+
+        // Only padding may be left, which is up to seven ones.
+        if bits < 8 && are_all_ones { Some(Cow::Owned(text)) } else { None }
     }
 }

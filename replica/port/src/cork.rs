@@ -27,13 +27,16 @@ const BUFFER_BYTES: usize = 32 << 10;
 /// The control of a [`Corked`] stream, which h2 owns.
 #[derive(Default)]
 pub(super) struct Cork {
+    /// Whether small writes collect in the buffer.
     is_closed: AtomicBool,
+    /// Whether a write or a flush was held back since the cork last opened.
     owes_flush: AtomicBool,
     /// The stream limit that waits for a SETTINGS frame, or zero.
     stream_limit: AtomicU32,
 }
 
 impl Cork {
+    /// Starts to hold back small writes and flushes.
     pub fn close(&self) {
         self.is_closed.store(true, Relaxed);
     }
@@ -51,10 +54,14 @@ impl Cork {
 
     /// Returns the stream limit that no frame has carried yet.
     pub fn unannounced(&self) -> Option<u32> {
-        Some(self.stream_limit.load(Relaxed)).filter(|limit| *limit > 0)
+        match self.stream_limit.load(Relaxed) {
+            0 => None,
+            limit => Some(limit),
+        }
     }
 }
 
+/// The stream that h2 reads and writes in place of the connection.
 pub(super) struct Corked<S> {
     stream: S,
     filter: AuthorityFilter,
@@ -71,11 +78,17 @@ pub(super) struct Corked<S> {
 impl<S: AsyncWrite + Unpin> Corked<S> {
     /// Wraps a stream from which `peeked` has already been read.
     pub fn new(stream: S, peeked: Bytes) -> (Self, Arc<Cork>) {
-        let (control, mut filter) = (Arc::<Cork>::default(), AuthorityFilter::new(PREFACE_BYTES));
-        let (unread, cork) = (filter.replace(&peeked).map_or(peeked, Bytes::from), Arc::clone(&control));
+        let control = Arc::<Cork>::default();
+        let mut filter = AuthorityFilter::new(PREFACE_BYTES);
+        let unread = match filter.replace(&peeked) {
+            Some(replacement) => Bytes::from(replacement),
+            None => peeked,
+        };
+        let cork = Arc::clone(&control);
         (Corked { stream, filter, unread, cork, buffer: Vec::new(), sent: 0, is_between_frames: true }, control)
     }
 
+    /// Writes the whole buffer to the stream, and frees it.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.sent < self.buffer.len() {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer[self.sent..]))? {
@@ -83,7 +96,8 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
                 count => self.sent += count,
             }
         }
-        (self.buffer, self.sent) = (Vec::new(), 0);
+        self.buffer = Vec::new();
+        self.sent = 0;
         Poll::Ready(Ok(()))
     }
 }
@@ -95,11 +109,20 @@ impl<S: AsyncRead + Unpin> AsyncRead for Corked<S> {
             // An empty slice would keep its buffer alive while the connection is idle.
             self.unread = Bytes::new();
             ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
-            let input = Some(&buf.filled()[start..]).filter(|input| !input.is_empty());
-            let Some(output) = input.and_then(|input| self.filter.replace(input)) else { return Poll::Ready(Ok(())) };
+            let input = &buf.filled()[start..];
+            if input.is_empty() {
+                // The stream has ended.
+                return Poll::Ready(Ok(()));
+            }
+            // Input that passes the filter unchanged is already in the caller's buffer.
+            let Some(output) = self.filter.replace(input) else { return Poll::Ready(Ok(())) };
+
+            // The output is empty if the filter holds all of the input back. The caller would take that for the end of
+            // the stream, so the loop reads again.
             buf.set_filled(start);
             self.unread = output.into();
         }
+
         let bytes = self.unread.len().min(buf.remaining());
         buf.put_slice(&self.unread.split_to(bytes));
         Poll::Ready(Ok(()))
@@ -116,28 +139,38 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let Some(limit) = self.cork.unannounced().filter(|_| self.is_between_frames)
-            && let Some((bytes, amended)) = slices.first().and_then(|frames| amend_settings(frames, limit))
+        // A new stream limit travels in h2's next SETTINGS frame, which can be found only from the start of a frame.
+        if self.is_between_frames
+            && let Some(limit) = self.cork.unannounced()
+            && let Some(frames) = slices.first()
+            && let Some((replaced_bytes, amended)) = amend_settings(frames, limit)
         {
             ready!(self.poll_drain(cx))?;
             self.buffer = amended;
             self.cork.stream_limit.store(0, Relaxed);
-            return Poll::Ready(Ok(bytes));
+            return Poll::Ready(Ok(replaced_bytes));
         }
+
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
         let is_held = self.cork.is_closed.load(Relaxed) && bytes < BUFFER_BYTES / 2;
-        if !is_held || self.buffer.len() + bytes > BUFFER_BYTES {
-            ready!(self.poll_drain(cx))?;
-        }
         if !is_held {
-            let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-            self.is_between_frames &= written.is_pending();
-            return written;
+            // The buffered bytes are older, so they go first.
+            ready!(self.poll_drain(cx))?;
+            let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, slices));
+            self.is_between_frames = false;
+            return Poll::Ready(written);
+        }
+
+        if self.buffer.len() + bytes > BUFFER_BYTES {
+            ready!(self.poll_drain(cx))?;
         }
         self.is_between_frames = false;
         let room = BUFFER_BYTES - self.buffer.len();
+        assert!(bytes <= room, "a write that is held back must fit in the buffer");
         self.buffer.reserve_exact(room);
-        slices.iter().for_each(|slice| self.buffer.extend_from_slice(slice));
+        for slice in slices {
+            self.buffer.extend_from_slice(slice);
+        }
         self.cork.owes_flush.store(true, Relaxed);
         Poll::Ready(Ok(bytes))
     }

@@ -54,15 +54,24 @@ pub fn with_time<T>(message: T) -> Response<T> {
 /// Shortens a call's timeout to its deadline. The timeout enforces the deadline from then on, so the call must follow
 /// without a wait.
 pub fn limit(headers: &HeaderMap, timeout: Duration) -> Result<Duration, DeadlineError> {
-    Ok(remaining(headers, Timestamp::now)?.map_or(timeout, |remaining| remaining.min(timeout)))
+    match remaining(headers, Timestamp::now)? {
+        Some(remaining) => Ok(remaining.min(timeout)),
+        None => Ok(timeout),
+    }
 }
 
+/// Returns the time until the request's deadline, if it has one. Only then does this read the clock.
 fn remaining(headers: &HeaderMap, now: impl FnOnce() -> Timestamp) -> Result<Option<Duration>, DeadlineError> {
     let mut values = headers.get_all(&HEADER).into_iter();
     let Some(value) = values.next() else { return Ok(None) };
-    let deadline = value.to_str().ok().and_then(|text| text.parse::<i64>().ok()).filter(|_| values.next().is_none());
+    if values.next().is_some() {
+        return Err(DeadlineError::Malformed);
+    }
+    let text = value.to_str().map_err(|_| DeadlineError::Malformed)?;
+    let deadline: i64 = text.parse().map_err(|_| DeadlineError::Malformed)?;
+
     let now = now().as_millisecond();
-    match deadline.ok_or(DeadlineError::Malformed)?.saturating_sub(now) {
+    match deadline.saturating_sub(now) {
         ahead @ 1..=AHEAD_MS_MAX => Ok(Some(Duration::from_millis(ahead.unsigned_abs()))),
         _ => Err(DeadlineError::OutOfRange { now }),
     }

@@ -58,7 +58,8 @@ impl Probe {
     /// Returns the endpoint that has this path.
     pub fn of(path: &str) -> Option<Self> {
         let one_of = |checks: &'static [&'static str], name: &str| {
-            checks.iter().find(|check| **check == name).map(|check| Probe::Checks(std::slice::from_ref(check)))
+            let check = checks.iter().find(|check| **check == name)?;
+            Some(Probe::Checks(std::slice::from_ref(check)))
         };
         match path {
             "/version" => Some(Probe::Version),

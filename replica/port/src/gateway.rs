@@ -55,7 +55,8 @@ pub fn serve(
 
 /// Serves a port until the gateway stops. Each has its own capacity, so visitors take nothing from the other clients.
 async fn serve_port(gateway: &Arc<Gateway>, audience: Audience, connections_max: usize, (grpc, http, listener): Port) {
-    let (connections, budget) = (ConnectionLimit::fixed(connections_max), Budget::new(|_| REQUEST_BYTES));
+    let connections = ConnectionLimit::fixed(connections_max);
+    let budget = Budget::new(|_| REQUEST_BYTES);
     let capacity = Arc::new(Capacity { connections, budget, streams: CALLS_MAX });
     let router = Router { audience, backend: Backend::Gateway(Arc::clone(gateway)), capacity, grpc, http, etcd: None };
     crate::serve(Arc::new(router), None, listener).await;

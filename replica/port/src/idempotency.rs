@@ -60,6 +60,7 @@ fn unquote(mut rest: &[u8]) -> Option<Vec<u8>> {
         let (byte, after) = match rest {
             [b'"'] => return Some(text),
             [b'\\', byte @ (b'"' | b'\\'), after @ ..] => (byte, after),
+            // The closing mark is missing or is not the last byte, or the escape is unknown.
             [] | [b'"' | b'\\', ..] => return None,
             [byte, after @ ..] => (byte, after),
         };

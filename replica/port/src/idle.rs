@@ -54,7 +54,8 @@ impl From<IdleTimer> for HeaderTimer {
 
 impl hyper::rt::Timer for HeaderTimer {
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn hyper::rt::Sleep>> {
-        let begun = self.is_first.swap(false, Ordering::Relaxed).then(Instant::now);
+        let is_first = self.is_first.swap(false, Ordering::Relaxed);
+        let begun = if is_first { Some(Instant::now()) } else { None };
         Box::pin(IdleTimeout { begun, ..self.idle.timeout(duration) })
     }
 
@@ -75,14 +76,21 @@ pub(crate) struct IdleTimeout {
 }
 
 impl IdleTimeout {
+    /// Notes whether the request has begun, and returns whether the connection must close.
     fn is_over(&mut self) -> bool {
         if self.timer.received.bytes() > self.received_before {
             self.begun.get_or_insert_with(Instant::now);
         }
+
         let idle = self.since.elapsed();
-        idle >= IDLE_MAX
-            || self.begun.is_some_and(|begun| begun.elapsed() >= self.grace)
-            || (idle >= self.grace && (self.timer.is_crowded)())
+        if idle >= IDLE_MAX {
+            return true;
+        }
+        let is_request_late = self.begun.is_some_and(|begun| begun.elapsed() >= self.grace);
+        if is_request_late {
+            return true;
+        }
+        idle >= self.grace && (self.timer.is_crowded)()
     }
 }
 

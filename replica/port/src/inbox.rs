@@ -3,6 +3,12 @@
 //! The connection fills the inbox at once, so that the bytes are contiguous and charged to its account. The client's
 //! flow-control window reopens only when the call reads them, which preserves backpressure. If the account has no room,
 //! the body fails and the rest of it is discarded.
+//!
+//! ```text
+//! h2 --frames--> Filler --> State::bytes --> Inbox --reads--> the call
+//!  ^                                           |
+//!  +----------- reopens the window ------------+
+//! ```
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -36,6 +42,7 @@ pub(super) struct Inboxes {
     totals: Arc<Totals>,
 }
 
+/// Sums over the inboxes of one connection.
 #[derive(Default)]
 struct Totals {
     unread_bytes: AtomicUsize,
@@ -45,6 +52,7 @@ struct Totals {
     frames: AtomicUsize,
 }
 
+/// What the two ends of an inbox share.
 struct State {
     stream: RecvStream,
     bytes: VecDeque<u8>,
@@ -70,8 +78,10 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 impl Inboxes {
     /// Returns the body of a new call, with what has arrived of it.
     pub fn open(&mut self, stream: RecvStream, account: &Account) -> Inbox {
-        let (charge, totals) = (account.empty_charge(Pool::Buffers), Arc::clone(&self.totals));
+        let charge = account.empty_charge(Pool::Buffers);
+        let totals = Arc::clone(&self.totals);
         let mut state = State { stream, bytes: VecDeque::new(), charge, end: None, reader: None, filler: None, totals };
+        // A body that has arrived in full needs no filler.
         let is_open = state.fill(&mut Context::from_waker(Waker::noop())).is_pending();
         let state = Arc::new(Mutex::new(state));
         if is_open {
@@ -83,7 +93,8 @@ impl Inboxes {
     /// Moves all received frames into their inboxes, and returns the number of frames since the last call. The
     /// connection calls this after every read, so it needs no wake-up.
     pub fn fill(&mut self) -> usize {
-        while self.fillers.next().now_or_never().flatten().is_some() {}
+        // Polling the set runs the fillers that have new frames. It returns early for each one that completes.
+        while let Some(Some(())) = self.fillers.next().now_or_never() {}
         self.totals.frames.swap(0, Relaxed)
     }
 
@@ -117,6 +128,7 @@ impl Drop for Filler {
 }
 
 impl State {
+    /// Takes over the frames that h2 has received. Completes at the end of the body.
     fn fill(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let end = loop {
             match ready!(self.stream.poll_data(cx)) {
@@ -129,6 +141,7 @@ impl State {
         Poll::Ready(())
     }
 
+    /// Stores the data of one frame, or discards it if the body has failed.
     fn push(&mut self, bytes: &[u8]) {
         self.totals.frames.fetch_add(1, Relaxed);
         self.totals.unread_bytes.fetch_add(bytes.len(), Relaxed);
@@ -136,35 +149,47 @@ impl State {
             self.finish(End::Exhausted);
         }
         if self.end.is_some() {
-            return self.reopen_window(bytes.len());
+            self.reopen_window(bytes.len());
+            return;
         }
         self.bytes.extend(bytes);
+        debug_assert!(self.bytes.len() <= self.charge.bytes(), "the unread bytes must be charged to the account");
         self.wake_reader();
     }
 
+    /// Grows the buffer and its charge, unless this many further bytes fit already.
     fn make_room(&mut self, more: usize) -> Result<(), Exhausted> {
         let needed = self.bytes.len() + more;
-        if needed > self.bytes.capacity() {
-            let capacity = needed.max(self.bytes.capacity() / 4 * 5);
-            self.charge.resize(capacity)?;
-            self.totals.filled.fetch_add((self.bytes.capacity() == 0).into(), Relaxed);
-            self.bytes.reserve_exact(capacity - self.bytes.len());
+        if needed <= self.bytes.capacity() {
+            return Ok(());
         }
+        // Growing by at least a quarter keeps many small frames from causing a copy each.
+        let capacity = needed.max(self.bytes.capacity() / 4 * 5);
+        self.charge.resize(capacity)?;
+        // Only an inbox with unread bytes has a buffer.
+        if self.bytes.capacity() == 0 {
+            self.totals.filled.fetch_add(1, Relaxed);
+        }
+        self.bytes.reserve_exact(capacity - self.bytes.len());
         Ok(())
     }
 
     /// Records the end of the body, unless it has ended already.
     fn finish(&mut self, end: End) {
-        if self.end.is_none() {
-            self.end = Some(end);
-            if !matches!(end, End::Complete) {
-                self.take_all();
-            }
-            self.wake_reader();
+        if self.end.is_some() {
+            return;
         }
+        self.end = Some(end);
+        // A body that has failed loses its unread bytes, so that the call sees the error at once.
+        if !matches!(end, End::Complete) {
+            self.take_all();
+        }
+        self.wake_reader();
     }
 
+    /// Removes up to [`READ_BYTES`] for the call, and lets the client send as many more.
     fn take(&mut self) -> Bytes {
+        // Only a small buffer is handed over as a whole, because it leaves without its charge.
         if self.bytes.capacity() <= READ_BYTES {
             return Vec::from(self.take_all()).into();
         }
@@ -179,14 +204,20 @@ impl State {
     /// Empties the inbox and releases its charge.
     fn take_all(&mut self) -> VecDeque<u8> {
         self.reopen_window(self.bytes.len());
-        self.totals.filled.fetch_sub((self.bytes.capacity() > 0).into(), Relaxed);
+        if self.bytes.capacity() > 0 {
+            let filled = self.totals.filled.fetch_sub(1, Relaxed);
+            assert!(filled > 0, "an inbox with a buffer must count as filled");
+        }
+        // Shrinking a charge always succeeds.
         let _ = self.charge.resize(0);
         std::mem::take(&mut self.bytes)
     }
 
+    /// Counts bytes as read, and returns them to the client's flow-control window.
     fn reopen_window(&mut self, bytes: usize) {
         if bytes > 0 {
-            self.totals.unread_bytes.fetch_sub(bytes, Relaxed);
+            let unread = self.totals.unread_bytes.fetch_sub(bytes, Relaxed);
+            assert!(unread >= bytes, "the window must reopen only for bytes that have arrived");
             // This fails only if h2 has released the window itself, because the stream is closed.
             let _ = self.stream.flow_control().release_capacity(bytes);
         }
@@ -202,7 +233,10 @@ impl State {
 impl Drop for State {
     fn drop(&mut self) {
         self.take_all();
-        self.filler.take().into_iter().for_each(Waker::wake);
+        // The filler then finds the state gone, and leaves the connection's set.
+        if let Some(filler) = self.filler.take() {
+            filler.wake();
+        }
     }
 }
 
@@ -213,6 +247,7 @@ impl http_body::Body for Inbox {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let mut state = lock(&self.0);
         if !state.bytes.is_empty() {
+            assert!(matches!(state.end, None | Some(End::Complete)), "a body that has failed must keep no bytes");
             return Poll::Ready(Some(Ok(Frame::data(state.take()))));
         }
         match state.end {

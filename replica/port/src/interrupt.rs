@@ -41,9 +41,11 @@ pub fn response(target: Target, response: Response<Body>, lease: Option<&Lease>)
 }
 
 fn wrap(body: Body, lease: &Lease, kind: Kind) -> Body {
-    Body::new(Interruptible { body, closing: Some(Box::pin(Lease::reached(Some(lease), LeaseState::Closing))), kind })
+    let closing = Box::pin(Lease::reached(Some(lease), LeaseState::Closing));
+    Body::new(Interruptible { body, closing: Some(closing), kind })
 }
 
+/// What a body carries, which decides when and how it is ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Requests,
@@ -60,6 +62,7 @@ struct Interruptible {
 }
 
 impl Interruptible {
+    /// Returns the error that ends the body, in the form that its reader understands.
     fn last_frame(&self) -> Result<Frame<Bytes>, Status> {
         let status = Status::unavailable(format!("this replica {REASON}; connect again"));
         match self.kind {
@@ -82,15 +85,19 @@ impl http_body::Body for Interruptible {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
         let Some(closing) = &mut this.closing else { return Poll::Ready(None) };
-        // A busy client may never pause, so its requests end at once.
-        if this.kind != Kind::Requests || closing.as_mut().poll(cx).is_pending() {
-            let frame = Pin::new(&mut this.body).poll_frame(cx);
-            if frame.is_ready() || this.kind == Kind::Requests {
-                return frame;
+        if this.kind == Kind::Requests {
+            // A busy client may never pause, so its requests end at once.
+            if closing.as_mut().poll(cx).is_pending() {
+                return Pin::new(&mut this.body).poll_frame(cx);
             }
-            // A response pauses only between two messages.
+        } else {
+            // A response ends only when it pauses, which it does only between two messages.
+            if let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(cx) {
+                return Poll::Ready(frame);
+            }
             ready!(closing.as_mut().poll(cx));
         }
+
         this.closing = None;
         Poll::Ready(Some(this.last_frame()))
     }

@@ -3,6 +3,15 @@
 //! Both kinds use the streams of an HTTP/2 connection, the connections of HTTP/1, and memory. A request that lasts
 //! needs one of the [`Places`], of which there are fewer than streams or connections. Its memory comes from the pool
 //! for watches, and it is refused if either is missing. It could otherwise wait for a release that can never be sent.
+//!
+//! For example, a connection with 100 streams divides them like this:
+//!
+//! ```text
+//! streams   may be taken by
+//! 88        any request
+//! 6         channels and short requests
+//! 6         short requests
+//! ```
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -35,6 +44,7 @@ pub(crate) enum Lifetime {
 }
 
 impl Lifetime {
+    /// Classifies a request by its target, its path and its headers.
     #[inline]
     pub fn of<B>(target: Target, request: &Request<B>) -> Self {
         let path = request.uri().path();
@@ -81,7 +91,9 @@ impl Places {
     pub fn among(total: usize) -> Self {
         let reserved = (total / 8).clamp(1, SPARE_STREAMS);
         let common = total.saturating_sub(reserved).clamp(1, Semaphore::MAX_PERMITS);
-        Places { common: Arc::new(Semaphore::new(common)), channels: Arc::new(Semaphore::new(reserved / 2)) }
+        let channels = reserved / 2;
+        assert!(total <= 1 || common + channels < total, "lasting requests must leave room for a short one");
+        Places { common: Arc::new(Semaphore::new(common)), channels: Arc::new(Semaphore::new(channels)) }
     }
 
     /// Returns the place of a request that lasts from its start. One that may wait gets a [`Wait`] as an extension.

@@ -86,7 +86,8 @@ pub fn start(router: Router, tls: Option<Arc<Tls>>, listener: TcpListener) -> Jo
 }
 
 async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener) {
-    let (mut connections, mut displaceable) = (JoinSet::new(), router.displaceable_seats());
+    let mut connections = JoinSet::new();
+    let mut displaceable = router.displaceable_seats();
     let places = Places::among(router.connections_max());
     let mut draining = pin!(router.backend.reached(Stage::Draining));
     loop {
@@ -95,16 +96,14 @@ async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener
             Some(_) = connections.join_next() => continue,
             () = &mut draining => break,
         };
+        // The tasks that have ended must not count as open connections.
         while connections.try_join_next().is_some() {}
         if let Some(seat) = router.seat(&mut displaceable, connections.len()).await {
-            connections.spawn(serve_connection(
-                Arc::clone(&router),
-                tls.clone(),
-                places.clone(),
-                Connection::new(stream, address, seat).patient(),
-            ));
+            let connection = Connection::new(stream, address, seat).patient();
+            connections.spawn(serve_connection(Arc::clone(&router), tls.clone(), places.clone(), connection));
         }
     }
+
     drop(listener);
     while connections.join_next().await.is_some() {}
     if let (Audience::Clients, Some(etcd)) = (router.audience, &router.etcd) {
@@ -118,6 +117,7 @@ async fn serve_connection(router: Arc<Router>, tls: Option<Arc<Tls>>, places: Pl
     }
 }
 
+/// Does the TLS handshake if the port has TLS, and then serves the version of HTTP that the client speaks.
 async fn secure_and_serve(
     router: Arc<Router>,
     tls: Option<Arc<Tls>>,
@@ -125,10 +125,17 @@ async fn secure_and_serve(
     mut connection: Connection,
 ) -> Result<(), tower::BoxError> {
     let account = Account::at(&router.capacity.budget, Some(connection.connect_info().address.ip()));
-    let (judge, holder) = (Arc::clone(&router), account.clone());
-    connection.judge_blocked_writes(move |waited| judge.gives_up_writing(&holder, waited));
-    let judge = Arc::clone(&router);
-    let idle = IdleTimer { received: connection.received(), is_crowded: Arc::new(move || judge.is_crowded()) };
+    connection.judge_blocked_writes({
+        let router = Arc::clone(&router);
+        let account = account.clone();
+        move |waited| router.gives_up_writing(&account, waited)
+    });
+    let is_crowded = {
+        let router = Arc::clone(&router);
+        move || router.is_crowded()
+    };
+    let idle = IdleTimer { received: connection.received(), is_crowded: Arc::new(is_crowded) };
+
     unless_idle(&router, &idle, connection.peek()).await?;
     // The boxes keep a connection from paying for the state of the handshake and of both protocols.
     let mut connection = match &tls {
@@ -137,13 +144,18 @@ async fn secure_and_serve(
         None => Secured::Plain(connection),
     };
     let is_http2 = router.speaks_http2() && unless_idle(&router, &idle, connection.is_http2()).await?;
+
     let Caller { address, identity, .. } = connection.connect_info();
     if let Some(identity) = &identity {
         tracing::debug!(%address, %identity, "accepted a client certificate");
     }
     let is_plain_client = identity.is_none() && router.audience == Audience::Clients;
-    let counting = router.backend.replica().filter(|_| is_plain_client);
-    let _plaintext = counting.map(|ingress| OpenStream::new(&ingress.metrics.plaintext_connections));
+    // The gauge counts the connection for as long as this guard lives.
+    let _plaintext = match router.backend.replica() {
+        Some(ingress) if is_plain_client => Some(OpenStream::new(&ingress.metrics.plaintext_connections)),
+        _ => None,
+    };
+
     if is_http2 {
         Ok(Box::pin(http2::serve(router, connection, account)).await?)
     } else {
@@ -173,9 +185,14 @@ async fn serve_http1(
     places: &Places,
     idle: IdleTimer,
 ) -> hyper::Result<()> {
-    let (caller, lease) = (connection.connect_info(), connection.lease().cloned());
-    let (seat, account, lease) = (&caller.seat, &account, lease.as_ref());
+    let caller = connection.connect_info();
+    let lease = connection.lease().cloned();
+    // The future of each request takes over what it uses, so it gets references.
+    let seat = &caller.seat;
     let identity = caller.identity.as_ref();
+    let account = &account;
+    let lease = lease.as_ref();
+
     let service = service_fn(|mut request: Request<hyper::body::Incoming>| async move {
         router.attach_access(identity, &mut request);
         let target = router.target(&request);
@@ -192,15 +209,17 @@ async fn serve_http1(
                 response
             }
         };
+
+        // Each part of the body is charged to the connection until hyper has sent it.
         let account = account.clone();
-        let hold = move |frame: Frame<Bytes>| {
+        let charge_frame = move |frame: Frame<Bytes>| {
             // The body keeps the place.
             let _place = &place;
             frame.map_data(|bytes| account.hold(bytes))
         };
-        let charged = |body: Body| body.map_frame(hold);
-        Ok::<_, Infallible>(response.map(charged))
+        Ok::<_, Infallible>(response.map(|body: Body| body.map_frame(charge_frame)))
     });
+
     let mut builder = http1::Builder::new();
     builder.timer(HeaderTimer::from(idle)).header_read_timeout(HTTP1_HEADER_TIMEOUT).max_buf_size(HTTP1_BUFFER_BYTES);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(connection), service));
@@ -209,12 +228,15 @@ async fn serve_http1(
         () = router.backend.reached(Stage::Draining) => connection.as_mut().graceful_shutdown(),
         () = Lease::reached(lease, LeaseState::Closing) => connection.as_mut().graceful_shutdown(),
     }
+
+    // The request in flight may finish, unless the lease ends first.
     tokio::select! {
         result = connection => result,
         () = Lease::reached(lease, LeaseState::Closed) => Ok(()),
     }
 }
 
+/// Returns the response to a plaintext request on a client port that requires TLS.
 fn refuse_plaintext(request: &Request<hyper::body::Incoming>) -> Response<Body> {
     let message = "this replica requires TLS; connect with a client certificate of its service";
     if http::is_plain(request) {

@@ -16,18 +16,27 @@ const REQUEST_ID_MAX: usize = 128;
 /// Returns the caller's request id: the trace id of a W3C `traceparent`, or else a printable `x-request-id`.
 pub fn request_id(headers: &HeaderMap) -> Option<&str> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let printable =
-        |id: &&str| (1..=REQUEST_ID_MAX).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic());
-    text("traceparent").and_then(trace_id).or_else(|| text(REQUEST_ID).filter(printable))
+    if let Some(id) = text("traceparent").and_then(trace_id) {
+        return Some(id);
+    }
+    let id = text(REQUEST_ID)?;
+    let is_valid = (1..=REQUEST_ID_MAX).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_valid { Some(id) } else { None }
 }
 
 /// Extracts the trace id, the second field of `00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01`.
 fn trace_id(traceparent: &str) -> Option<&str> {
     let mut parts = traceparent.split('-');
-    let (_version, id) = (parts.next()?, parts.next()?);
+    let _version = parts.next()?;
+    let id = parts.next()?;
     let is_hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-    let fits = id.len() == 32 && id.bytes().all(is_hex) && id.bytes().any(|byte| byte != b'0');
-    (fits && parts.count() >= 2).then_some(id)
+    // An id of only zeros is invalid in W3C's format.
+    let is_valid = id.len() == 32 && id.bytes().all(is_hex) && id.bytes().any(|byte| byte != b'0');
+    if !is_valid {
+        return None;
+    }
+    let has_parent_and_flags = parts.count() >= 2;
+    if has_parent_and_flags { Some(id) } else { None }
 }
 
 /// Adds the caller's request id to an error.
@@ -41,15 +50,23 @@ pub fn with_request_id(id: Option<&str>, mut status: Status) -> Status {
 /// Returns the timeout of a call whose request has no field for one.
 pub fn timeout(headers: &HeaderMap) -> Duration {
     let longest = Duration::from_millis(u64::from(limits::TIMEOUT_MS_MAX));
-    grpc_timeout(headers).map_or_else(|| timeout_of(0), |timeout| timeout.min(longest))
+    match grpc_timeout(headers) {
+        Some(timeout) => timeout.min(longest),
+        // Zero stands for the default.
+        None => timeout_of(0),
+    }
 }
 
 /// Parses the `grpc-timeout` header. Returns `None` if it is missing or malformed.
 pub fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
-    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit_start = text.len().checked_sub(1)?;
+    let (digits, unit) = text.split_at_checked(unit_start)?;
     // The gRPC specification allows at most eight digits.
-    let number: u64 = number.parse().ok().filter(|_| number.len() <= 8)?;
+    if digits.len() > 8 {
+        return None;
+    }
+    let number: u64 = digits.parse().ok()?;
     match unit {
         "H" => Some(Duration::from_secs(number * 3600)),
         "M" => Some(Duration::from_secs(number * 60)),

@@ -15,7 +15,7 @@ use bytes::{Buf, Bytes};
 use futures::task::AtomicWaker;
 use h2::server::SendResponse;
 use h2::{Reason, SendStream};
-use http_body::{Body as _, Frame};
+use http_body::Body as _;
 use lockstep_replica_net::budget::{Charge, Pool, STALL_TIMEOUT};
 use tokio::time::timeout;
 use tonic::body::Body;
@@ -39,11 +39,14 @@ pub struct Resumable;
 
 /// An open call. It lasts until its task has ended and its response has been sent.
 struct Call {
+    /// The cost of the chunks that h2 still has.
     unsent: AtomicUsize,
     /// Set whenever h2 has sent some bytes.
     has_moved: AtomicBool,
+    /// Wakes the call's task when h2 drops a chunk.
     task: AtomicWaker,
     overhead: Charge,
+    /// The connection counts its open calls by these references.
     _open: Arc<()>,
 }
 
@@ -64,7 +67,8 @@ impl Chunk {
 
 impl Drop for Chunk {
     fn drop(&mut self) {
-        self.call.unsent.fetch_sub(self.cost, Ordering::Relaxed);
+        let unsent = self.call.unsent.fetch_sub(self.cost, Ordering::Relaxed);
+        assert!(unsent >= self.cost, "a chunk must count as unsent until it is dropped");
         self.call.task.wake();
     }
 }
@@ -99,18 +103,42 @@ pub(super) async fn respond(
     let (stream, body, is_resumable) = {
         let Some(response) = response.await else { return Ok(()) };
         let is_resumable = response.extensions().get::<Resumable>().is_some();
-        if target == Target::Watch || (matches!(target, Target::Http { .. }) && http::is_event_stream(&response)) {
+        let is_event_stream = match target {
+            Target::Watch => true,
+            Target::Http { .. } => http::is_event_stream(&response),
+            _ => false,
+        };
+        if is_event_stream {
             // The pool for watches pays for the stream from now on.
             let _ = overhead.resize(0);
         }
         let (head, body) = response.into_parts();
-        (sender.send_response(Response::from_parts(head, ()), body.is_end_stream())?, body, is_resumable)
+        let stream = sender.send_response(Response::from_parts(head, ()), body.is_end_stream())?;
+        (stream, body, is_resumable)
     };
-    let (unsent, has_moved, task) = Default::default();
-    let call = Arc::new(Call { unsent, has_moved, task, overhead, _open: open });
-    if body.is_end_stream() { Ok(()) } else { Sending { stream, call, is_resumable }.send(body).await }
+
+    let call = Arc::new(Call {
+        unsent: AtomicUsize::new(0),
+        has_moved: AtomicBool::new(false),
+        task: AtomicWaker::new(),
+        overhead,
+        _open: open,
+    });
+    if body.is_end_stream() {
+        return Ok(());
+    }
+    Sending { stream, call, is_resumable }.send(body).await
 }
 
+/// Converts the result of `poll_reset` to the error that ends the call.
+fn reset_error(reset: Result<Reason, h2::Error>) -> h2::Error {
+    match reset {
+        Ok(reason) => reason.into(),
+        Err(error) => error,
+    }
+}
+
+/// A response whose headers have been sent.
 struct Sending {
     stream: SendStream<Chunk>,
     call: Arc<Call>,
@@ -118,20 +146,31 @@ struct Sending {
 }
 
 impl Sending {
+    /// Passes the body to h2, only as fast as the client reads it.
     async fn send(&mut self, mut body: Body) -> Result<(), h2::Error> {
         loop {
             let frame = poll_fn(|cx| match self.stream.poll_reset(cx) {
-                Poll::Ready(reason) => Poll::Ready(Err(reason.map_or_else(|error| error, h2::Error::from))),
+                Poll::Ready(reset) => Poll::Ready(Err(reset_error(reset))),
                 Poll::Pending => Pin::new(&mut body).poll_frame(cx).map(Ok),
             });
-            match frame.await?.map(|frame| frame.map(Frame::into_data)) {
-                Some(Ok(Ok(bytes))) => {
-                    let bytes = self.call.overhead.account().hold(bytes);
-                    self.stream.send_data(Chunk::new(bytes, &self.call), false)?;
-                }
-                Some(Ok(Err(frame))) => break self.stream.send_trailers(frame.into_trailers().unwrap_or_default())?,
+            match frame.await? {
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(bytes) => {
+                        let bytes = self.call.overhead.account().hold(bytes);
+                        self.stream.send_data(Chunk::new(bytes, &self.call), false)?;
+                    }
+                    // A frame without data has the trailers, which end the stream.
+                    Err(frame) => {
+                        self.stream.send_trailers(frame.into_trailers().unwrap_or_default())?;
+                        break;
+                    }
+                },
                 Some(Err(_)) => return Err(self.reset(Reason::INTERNAL_ERROR)),
-                None => break self.stream.send_data(Chunk::new(Bytes::new(), &self.call), true)?,
+                // Without trailers, an empty chunk ends the stream.
+                None => {
+                    self.stream.send_data(Chunk::new(Bytes::new(), &self.call), true)?;
+                    break;
+                }
             }
             self.flush(UNSENT_BYTES_MAX).await?;
         }
@@ -151,13 +190,13 @@ impl Sending {
                 if self.call.unsent.load(Ordering::Relaxed) <= most {
                     return Poll::Ready(Ok(()));
                 }
-                self.stream.poll_reset(cx).map(|reason| Err(reason.map_or_else(|error| error, h2::Error::from)))
+                self.stream.poll_reset(cx).map(|reset| Err(reset_error(reset)))
             });
             if let Ok(result) = timeout(STALL_TIMEOUT, progress).await {
                 return result;
             }
             waited += STALL_TIMEOUT;
-            if self.must_yield(waited) {
+            if self.must_cancel(waited) {
                 return Err(self.reset(reason));
             }
         }
@@ -165,12 +204,21 @@ impl Sending {
     }
 
     /// Returns whether to cancel the call, whose client has left a part of the response unread for some time.
-    fn must_yield(&self, waited: Duration) -> bool {
+    fn must_cancel(&self, waited: Duration) -> bool {
         let account = self.call.overhead.account();
-        let (is_stalled, is_overdue) = (!self.call.has_moved.load(Ordering::Relaxed), waited >= UNREAD_TIMEOUT);
+        let is_stalled = !self.call.has_moved.load(Ordering::Relaxed);
+        let is_overdue = waited >= UNREAD_TIMEOUT;
         let blocks_own_calls = (self.is_resumable || is_overdue) && account.is_waiting(Pool::Responses);
-        ((is_stalled || is_overdue) && account.is_in_the_way_of(Pool::Responses))
-            || (is_stalled && (blocks_own_calls || (is_overdue && account.is_in_the_way())))
+
+        // While the pool for responses is short, even a client that still reads must not take too long.
+        if (is_stalled || is_overdue) && account.is_in_the_way_of(Pool::Responses) {
+            return true;
+        }
+        // Otherwise, only a client that has stopped reading loses its call.
+        if !is_stalled {
+            return false;
+        }
+        blocks_own_calls || (is_overdue && account.is_in_the_way())
     }
 
     fn reset(&mut self, reason: Reason) -> h2::Error {

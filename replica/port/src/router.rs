@@ -83,12 +83,14 @@ pub enum Target {
 }
 
 impl Target {
+    /// Returns the server of a request to a client port.
     pub(crate) fn of<B>(request: &Request<B>) -> Self {
         let path = request.uri().path();
         if http::is_plain(request) {
             return Target::Http { is_status: http::is_status(path) || etcd::is_status(path) };
         }
-        match path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default() {
+        let (service, method) = path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default();
+        match (service, method) {
             ("lockstep.v1.KeyValue", _) => Target::KeyValue,
             ("lockstep.v1.Machine", "Watch") => Target::Watch,
             ("lockstep.v1.Machine", _) => Target::Machine,
@@ -139,6 +141,7 @@ impl Target {
         }
     }
 
+    /// Returns the size limit of each message in a gRPC request.
     pub(crate) fn message_bytes_max(self) -> usize {
         match self {
             Target::Admin => 2 * limits::GENESIS_BYTES_MAX,
@@ -225,6 +228,7 @@ pub struct Router {
 }
 
 impl Router {
+    /// Returns the server of a request to this port.
     #[inline]
     pub(crate) fn target<B>(&self, request: &Request<B>) -> Target {
         if self.audience == Audience::Web { Target::Http { is_status: false } } else { Target::of(request) }
@@ -254,7 +258,9 @@ impl Router {
         let (Audience::Clients, Some(etcd)) = (self.audience, &self.etcd) else {
             return self.http.serve(request, account);
         };
-        if let Some(location) = http::normalize(request.uri()).filter(|uri| etcd.serves_json(uri.path())) {
+        if let Some(location) = http::normalize(request.uri())
+            && etcd.serves_json(location.path())
+        {
             return Box::pin(std::future::ready(http::redirect(&location)));
         }
         if etcd.serves_json(request.uri().path()) {
@@ -268,6 +274,8 @@ impl Router {
         if let Target::Http { .. } = target {
             return self.serve_http(request, account).await;
         }
+
+        // The call consumes the request, so its headers are read first.
         let names_encoding = request.headers().contains_key(messages::ENCODING);
         let call_timeout = CallTimeout::of(request.headers());
         let answer = std::pin::pin!(self.call_grpc(target, request, account));
@@ -281,24 +289,27 @@ impl Router {
         response
     }
 
+    /// Authorizes a gRPC call, and passes it to its front end.
     async fn call_grpc(
         &self,
         target: Target,
         mut request: Request<Body>,
         account: &Account,
     ) -> Result<Response<Body>, Infallible> {
+        assert!(self.audience == Audience::Clients, "a web port must pass every request to its HTTP front end");
         if let Some(ingress) = self.backend.replica()
             && let Err(denial) = Access::of(request.extensions()).admit(ingress, request.uri().path())
         {
             let status = if matches!(target, Target::Etcd { .. }) { denial.for_etcd() } else { denial.into() };
             return Ok(status.into_http());
         }
-        let messages = match messages::take_encoding(request.headers_mut()) {
-            Ok(encoding) => {
-                Messages::new(std::mem::take(request.body_mut()), encoding, target.message_bytes_max(), account)
-            }
+
+        let encoding = match messages::take_encoding(request.headers_mut()) {
+            Ok(encoding) => encoding,
             Err(status) => return Ok(not_executed(status).into_http()),
         };
+        let messages = Messages::new(std::mem::take(request.body_mut()), encoding, target.message_bytes_max(), account);
+
         match target {
             // Clients do not retry this code.
             Target::KeyValue | Target::Machine | Target::Watch | Target::Client if self.backend.needs_signatures() => {
@@ -314,6 +325,7 @@ impl Router {
             Target::Exchange => return Ok(self.grpc.exchange(&request, messages, account)),
             _ => {}
         }
+
         request.extensions_mut().insert(account.clone());
         if target == Target::Watch {
             return Ok(self.grpc.watch(request.into_parts().0.extensions, messages).await);

@@ -5,6 +5,14 @@
 //! little ahead of the calls that have started, and the others wait in the client at no cost.
 //!
 //! The limit is advice. h2 enforces only the configured maximum, so a change never fails a call that is on its way.
+//!
+//! For a client that uses every stream in a burst, with 20 spare streams and a maximum of 500:
+//!
+//! ```text
+//! memory      the limit after each update
+//! ample       40  80  160  320  500
+//! not ample   40  60  80   100  120
+//! ```
 
 use std::time::Duration;
 
@@ -37,6 +45,7 @@ pub(super) struct Room {
     pub is_backlogged: bool,
 }
 
+/// The calls of one [`PERIOD`].
 #[derive(Clone, Copy, Default)]
 struct Demand {
     /// The fewest and the most calls that ran at a time.
@@ -46,29 +55,43 @@ struct Demand {
     arrivals: usize,
 }
 
+/// The limit of one connection, and the demand that it follows.
 pub(super) struct StreamLimit {
     limit: usize,
+    /// The least that this kind of client needs.
     lowest: usize,
+    /// The configured maximum. It takes precedence over `lowest`.
     highest: usize,
+    /// The demand in the last complete period, and in the one that ends at `period_end`.
     previous: Demand,
     current: Demand,
     period_end: Instant,
+    /// Whether the limit suits the running calls, so that it needs no timer.
     is_settled: bool,
 }
 
 impl StreamLimit {
     /// Returns the limit for a client whose first SETTINGS frame has this payload.
     pub fn new(now: Instant, highest: u32, room: Room, settings: &[u8]) -> Self {
-        let (highest, (previous, current)) = (highest as usize, Default::default());
+        let highest = highest as usize;
         let lowest = if may_ignore_raises(settings) { highest } else { 0 };
         let limit = room.waiting.clamp(SPARE_MIN, SPARE_MAX).max(lowest).min(highest);
-        StreamLimit { limit, lowest, highest, previous, current, period_end: now + PERIOD, is_settled: true }
+        StreamLimit {
+            limit,
+            lowest,
+            highest,
+            previous: Demand::default(),
+            current: Demand::default(),
+            period_end: now + PERIOD,
+            is_settled: true,
+        }
     }
 
     pub fn get(&self) -> u32 {
         self.limit as u32
     }
 
+    /// Notes a new call. One that is not gRPC shows that the client is a general HTTP library.
     pub fn count_arrival(&mut self, is_grpc: bool) {
         self.current.arrivals += 1;
         if !is_grpc {
@@ -78,36 +101,59 @@ impl StreamLimit {
 
     /// Returns the time of the next update, if the limit may change while nothing happens on the connection.
     pub fn deadline(&self) -> Option<Instant> {
-        (!self.is_settled).then_some(self.period_end)
+        if self.is_settled { None } else { Some(self.period_end) }
     }
 
     /// Notes the calls that run and those that wait for their turn. Returns true if the limit has changed.
     pub fn update(&mut self, now: Instant, running: usize, waiting: usize, room: Room) -> bool {
-        let Demand { fewest, most, .. } = &mut self.current;
-        (*fewest, *most) = (running.min(*fewest), running.max(*most));
-        if now >= self.period_end {
-            self.previous =
-                std::mem::replace(&mut self.current, Demand { fewest: running, most: running, arrivals: 0 });
-            self.period_end = now + PERIOD;
-        }
-        let (previous, current, spare) = (self.previous, self.current, room.waiting.clamp(SPARE_MIN, SPARE_MAX));
-        let (lasting, most) = (previous.fewest.min(current.fewest), previous.most.max(current.most));
-        let arrivals = previous.arrivals.max(current.arrivals).min(SPARE_MAX);
+        self.measure(now, running);
+
+        // The calls that have run throughout both periods count as lasting. The others are a burst.
+        let lasting = self.previous.fewest.min(self.current.fewest);
+        let most = self.previous.most.max(self.current.most);
+        let arrivals = self.previous.arrivals.max(self.current.arrivals).min(SPARE_MAX);
+
+        // The limit should be `ahead` of the peak. With ample memory, that lets a burst double.
+        let spare = room.waiting.clamp(SPARE_MIN, SPARE_MAX);
         let ahead = if room.is_ample { spare.max(most - lasting).max(arrivals) } else { spare };
+        let affordable = (most + ahead).min(room.entries);
         // Streams that last must never take all places, because the client would wait for ever.
-        let bounded = |limit: usize| limit.max(self.lowest).min(self.highest);
-        let wanted = bounded((most + ahead).min(room.entries).max(lasting + spare));
+        let wanted = self.bounded(affordable.max(lasting + spare));
+
         // Changes must be rare, because each one visits all streams on both ends.
-        let is_low =
-            self.limit < wanted && (self.limit + ahead / 2 <= wanted || self.limit < bounded(running + spare / 2));
         let before = self.limit;
-        if (is_low && !room.is_backlogged) || self.limit > wanted + 2 * ahead {
+        let least_for_running = self.bounded(running + spare / 2);
+        let is_far_below = before + ahead / 2 <= wanted;
+        let is_nearly_used_up = before < least_for_running;
+        let is_too_low = before < wanted && (is_far_below || is_nearly_used_up);
+        let is_too_high = before > wanted + 2 * ahead;
+        if (is_too_low && !room.is_backlogged) || is_too_high {
             self.limit = wanted;
         }
-        self.limit = bounded(self.limit.max(lasting + 1));
-        self.is_settled =
-            waiting == 0 && (bounded(running + spare / 2)..=bounded(running + spare) + 2 * spare).contains(&self.limit);
+        // Even a backlogged connection gets one stream beyond those that last.
+        self.limit = self.bounded(self.limit.max(lasting + 1));
+        assert!(self.limit <= self.highest, "the stream limit must not exceed the maximum that h2 enforces");
+        assert!(self.limit > lasting || self.limit == self.highest, "lasting streams must leave one for a new call");
+
+        let most_for_running = self.bounded(running + spare) + 2 * spare;
+        self.is_settled = waiting == 0 && (least_for_running..=most_for_running).contains(&self.limit);
         self.limit != before
+    }
+
+    /// Adds the number of running calls to the current period, and starts the next one if it is due.
+    fn measure(&mut self, now: Instant, running: usize) {
+        self.current.fewest = self.current.fewest.min(running);
+        self.current.most = self.current.most.max(running);
+        if now >= self.period_end {
+            self.previous = self.current;
+            self.current = Demand { fewest: running, most: running, arrivals: 0 };
+            self.period_end = now + PERIOD;
+        }
+    }
+
+    /// Brings a limit within the bounds. `clamp` would panic, because `lowest` may exceed `highest`.
+    fn bounded(&self, limit: usize) -> usize {
+        limit.max(self.lowest).min(self.highest)
     }
 }
 
@@ -115,9 +161,12 @@ impl StreamLimit {
 /// and C++ use, leave queued calls waiting after a raise. A client that states a stream limit of its own may be a proxy
 /// that never follows one. Headers would name the client, but they arrive too late for its first burst.
 fn may_ignore_raises(settings: &[u8]) -> bool {
-    settings.as_chunks::<SETTING_BYTES>().0.iter().any(|[high, low, value @ ..]| match [*high, *low] {
+    // A setting has two bytes for its identifier, and four for its value.
+    let (settings, _) = settings.as_chunks::<SETTING_BYTES>();
+    settings.iter().any(|[id_high, id_low, value @ ..]| match [*id_high, *id_low] {
         MAX_CONCURRENT_STREAMS => *value != [0; 4],
-        id => id == TRUE_BINARY_METADATA,
+        TRUE_BINARY_METADATA => true,
+        _ => false,
     })
 }
 
@@ -128,18 +177,26 @@ pub(super) fn amend_settings(frames: &[u8], limit: u32) -> Option<(usize, Vec<u8
     const SETTINGS: [u8; 6] = [4, 0, 0, 0, 0, 0];
     let mut start = 0;
     loop {
-        let (head @ [high, middle, low, kind @ ..], rest) =
-            frames[start..].split_first_chunk::<FRAME_HEADER_BYTES>()?;
-        let payload = rest.get(..u32::from_be_bytes([0, *high, *middle, *low]) as usize)?;
-        let end = start + head.len() + payload.len();
-        if *kind == SETTINGS {
-            let others = payload.chunks(SETTING_BYTES).filter(|setting| !setting.starts_with(&MAX_CONCURRENT_STREAMS));
-            let payload: Vec<u8> =
-                others.flatten().copied().chain(MAX_CONCURRENT_STREAMS).chain(limit.to_be_bytes()).collect();
-            let length = (payload.len() as u32).to_be_bytes();
-            return Some((end, [&frames[..start], &length[1..], &SETTINGS, &payload].concat()));
+        let (head, rest) = frames[start..].split_first_chunk::<FRAME_HEADER_BYTES>()?;
+        let [high, middle, low, kind @ ..] = *head;
+        let payload_bytes = u32::from_be_bytes([0, high, middle, low]) as usize;
+        let payload = rest.get(..payload_bytes)?;
+        let end = start + FRAME_HEADER_BYTES + payload_bytes;
+        if kind != SETTINGS {
+            start = end;
+            continue;
         }
-        start = end;
+
+        let mut amended = Vec::new();
+        for setting in payload.chunks(SETTING_BYTES) {
+            if !setting.starts_with(&MAX_CONCURRENT_STREAMS) {
+                amended.extend_from_slice(setting);
+            }
+        }
+        amended.extend(MAX_CONCURRENT_STREAMS);
+        amended.extend(limit.to_be_bytes());
+        let [_, length_field @ ..] = (amended.len() as u32).to_be_bytes();
+        return Some((end, [&frames[..start], &length_field, &SETTINGS, &amended].concat()));
     }
 }
 

@@ -5,6 +5,14 @@
 //! receive the rest of their messages. Once much is waiting, the connection therefore narrows the windows of its
 //! streams, which stops those that wait, and no longer counts the waiting bytes against its own window.
 //!
+//! ```text
+//! unread bytes              stream window   connection window
+//! none                      256 KiB         1 MiB               wide
+//! 100 KB on 128 streams     256 KiB         1 MiB               still wide, below half of the connection's window
+//! 1 MiB on 128 streams      8 KiB           2 MiB               narrow, and the unread bytes are added
+//! none                      256 KiB         1 MiB               wide again
+//! ```
+//!
 //! A window cannot be taken back, so a connection gets a large one only while there are few connections, or while it
 //! sends much and memory is plentiful.
 
@@ -25,11 +33,17 @@ pub(super) struct Windows {
 impl Windows {
     /// Returns the windows of a connection on which nothing waits.
     pub fn wide(Capacity { budget, connections, .. }: &Capacity, account: &Account) -> Self {
-        let (all, is_spare) = (budget.size(Pool::Buffers) / 8, |pool| budget.used(pool) < budget.size(pool) / 4);
+        // The connections share an eighth of the pool for buffers.
+        let shared_bytes = budget.size(Pool::Buffers) / 8;
+        let is_spare = |pool| budget.used(pool) < budget.size(pool) / 4;
         let sends_much = account.held(Pool::Messages) + account.held(Pool::Pending) >= CONNECTION_BYTES_MIN / 2;
         let is_favoured = sends_much && is_spare(Pool::Messages) && is_spare(Pool::Buffers);
-        let share = all / if is_favoured { budget.holders(Pool::Messages).max(1) } else { connections.open().max(4) };
-        Windows::of(all.min(CONNECTION_BYTES_MAX) / 4, share.clamp(CONNECTION_BYTES_MIN, CONNECTION_BYTES_MAX))
+        // A favoured connection shares only with the others that are sending messages.
+        let sharers = if is_favoured { budget.holders(Pool::Messages).max(1) } else { connections.open().max(4) };
+
+        let stream = shared_bytes.min(CONNECTION_BYTES_MAX) / 4;
+        let connection = (shared_bytes / sharers).clamp(CONNECTION_BYTES_MIN, CONNECTION_BYTES_MAX);
+        Windows::of(stream, connection)
     }
 
     /// Returns the bytes that may wait on a connection whose streams are narrow.
@@ -40,18 +54,25 @@ impl Windows {
 
     /// Returns the windows that follow these, while `unread` bytes wait on this many `streams`.
     pub fn next(self, wide: Windows, unread: usize, streams: usize, backlog_max: impl FnOnce() -> usize) -> Windows {
-        let (current, base) = (self.stream as usize, wide.connection as usize);
-        if unread == 0 || (self.stream == wide.stream && unread < base / 2) {
+        let wide_connection = wide.connection as usize;
+        let stays_wide = self.stream == wide.stream && unread < wide_connection / 2;
+        if unread == 0 || stays_wide {
             return wide;
         }
-        let base = backlog_max().clamp(base, CONNECTION_BYTES_MAX);
-        let share =
-            (1_usize << (base / streams.max(1)).max(1).ilog2()).clamp(STREAM_BYTES_MIN, wide.stream as usize / 2);
+
+        // The streams that have unread bytes divide the backlog evenly. Their share is rounded down to a power of two.
+        let backlog = backlog_max().clamp(wide_connection, CONNECTION_BYTES_MAX);
+        let even_share = (backlog / streams.max(1)).max(1);
+        let share = (1_usize << even_share.ilog2()).clamp(STREAM_BYTES_MIN, wide.stream as usize / 2);
+
         // Changes must be rare, because each one visits all streams on both ends.
-        let grows = share >= 4 * current && unread < base;
-        Windows::of(if grows { share / 2 } else { share.min(current) }, base + unread)
+        let current = self.stream as usize;
+        let grows = share >= 4 * current && unread < backlog;
+        let stream = if grows { share / 2 } else { share.min(current) };
+        Windows::of(stream, backlog + unread)
     }
 
+    /// Returns windows of these sizes, but of at most 1 GiB. HTTP/2 allows less than 2 GiB.
     fn of(stream: usize, connection: usize) -> Self {
         let [stream, connection] = [stream, connection].map(|bytes| bytes.min(1 << 30) as u32);
         Windows { stream, connection }

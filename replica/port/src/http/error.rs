@@ -69,7 +69,11 @@ impl ApiError {
 
     /// Returns whether the error is the request's result, and does not only describe this attempt.
     pub fn is_final(&self) -> bool {
-        matches!(self.status.as_u16(), 422 | 500 | 507) && self.json["may_have_executed"] == false
+        let is_result = matches!(
+            self.status,
+            StatusCode::UNPROCESSABLE_ENTITY | StatusCode::INTERNAL_SERVER_ERROR | StatusCode::INSUFFICIENT_STORAGE
+        );
+        is_result && self.json["may_have_executed"] == false
     }
 
     /// Sets a field of the JSON form.
@@ -99,7 +103,8 @@ impl ApiError {
     /// client libraries would take that for the response of a proxy, so only the paths of routes use it.
     pub fn into_chosen_response(self) -> Response<Body> {
         let status = self.json["status"].as_u64().and_then(|status| StatusCode::from_u16(status as u16).ok());
-        let (Some(status), Some(body)) = (status, self.json["detail"].as_str()) else { return self.into_response() };
+        let Some(status) = status else { return self.into_response() };
+        let Some(body) = self.json["detail"].as_str() else { return self.into_response() };
         let mut response = response(status, JSON, body.to_owned().into());
         response.headers_mut().insert("lockstep-error", HeaderValue::from_static("rejected"));
         response
@@ -107,11 +112,17 @@ impl ApiError {
 }
 
 /// Returns the status and the JSON in a rejection that has the form which `machine.wit` gives for them.
-fn chosen(detail: &[u8]) -> Option<(u16, &str)> {
-    let (status, rest) = str::from_utf8(detail).ok()?.strip_prefix(r#"{"lockstep.status":"#)?.split_at_checked(3)?;
-    let status = status.parse().ok().filter(|status| (400..500).contains(status))?;
+fn chosen_status_and_body(detail: &[u8]) -> Option<(u16, &str)> {
+    // The form is exactly `{"lockstep.status":404,"body":JSON}`, with any status of a client error.
+    let text = str::from_utf8(detail).ok()?;
+    let (digits, rest) = text.strip_prefix(r#"{"lockstep.status":"#)?.split_at_checked(3)?;
+    let status: u16 = digits.parse().ok()?;
+    if !(400..500).contains(&status) {
+        return None;
+    }
     let body = rest.strip_prefix(r#","body":"#)?.strip_suffix('}')?;
-    serde_json::from_str::<serde::de::IgnoredAny>(body).ok().map(|_| (status, body))
+    let is_json = serde_json::from_str::<serde::de::IgnoredAny>(body).is_ok();
+    if is_json { Some((status, body)) } else { None }
 }
 
 impl From<DeadlineError> for ApiError {
@@ -133,7 +144,9 @@ impl From<Failure> for ApiError {
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let mut error = ApiError::new(status, code.name(), code.description());
-        if let Some((status, body)) = chosen(&detail).filter(|_| code == FailureCode::Rejected) {
+        if code == FailureCode::Rejected
+            && let Some((status, body)) = chosen_status_and_body(&detail)
+        {
             return error.with("status", status).with("detail", body);
         }
         if !detail.is_empty() {

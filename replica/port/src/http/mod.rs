@@ -47,11 +47,16 @@ pub(crate) fn is_status(path: &str) -> bool {
 /// Returns whether a request is not a gRPC call. HTTP/1 never reaches a gRPC service, because a web page could then
 /// post to it.
 pub(crate) fn is_plain<B>(request: &Request<B>) -> bool {
+    if request.version() != Version::HTTP_2 {
+        return true;
+    }
     let path = request.uri().path();
-    let has_grpc_type =
-        || request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    let is_grpc = || path.starts_with("/lockstep.v1.") || path.starts_with("/grpc.") || has_grpc_type();
-    request.version() != Version::HTTP_2 || !is_grpc()
+    if path.starts_with("/lockstep.v1.") || path.starts_with("/grpc.") {
+        return false;
+    }
+    let content_type = request.headers().get(CONTENT_TYPE);
+    let has_grpc_type = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+    !has_grpc_type
 }
 
 /// Adds the headers that every response has, and removes the body if the request is for the headers alone.
@@ -88,6 +93,7 @@ pub(crate) fn tls_required(message: &str) -> Response<Body> {
     ApiError::new(StatusCode::FORBIDDEN, "tls_required", message).into_response()
 }
 
+/// Returns whether a response consists of server-sent events.
 pub(crate) fn is_event_stream(response: &Response<Body>) -> bool {
     response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == EVENT_STREAM)
 }
@@ -109,7 +115,8 @@ pub fn json_response(status: StatusCode, value: &Value) -> Response<Body> {
 /// Returns the bytes as a string, if they are UTF-8 and have no ASCII control characters other than white space.
 pub fn as_text(bytes: &[u8]) -> Option<&str> {
     let is_binary = |byte: &u8| *byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r');
-    std::str::from_utf8(bytes).ok().filter(|_| !bytes.iter().any(is_binary))
+    let text = std::str::from_utf8(bytes).ok()?;
+    if bytes.iter().any(is_binary) { None } else { Some(text) }
 }
 
 /// Adds the machine's bytes to a JSON object: as the string `name` if they are text, and otherwise as `name_base64`.
@@ -127,7 +134,8 @@ pub fn error_event(error: impl Into<ApiError>) -> String {
 
 /// Returns a response that consists of server-sent events.
 pub fn event_stream(texts: impl Stream<Item = String> + Send + 'static) -> Response<Body> {
-    let mut response = Response::new(Body::new(axum::body::Body::from_stream(texts.map(Ok::<_, Infallible>))));
+    let body = axum::body::Body::from_stream(texts.map(Ok::<_, Infallible>));
+    let mut response = Response::new(Body::new(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
     // nginx would otherwise hold events back.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));

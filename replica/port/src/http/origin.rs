@@ -13,7 +13,9 @@ use axum::http::{Method, Uri};
 /// Refuses a request that a web page from another site has caused. The error is the message for the client.
 pub fn check(request: &Parts) -> Result<(), &'static str> {
     let mut origins = request.headers.get_all(ORIGIN).iter();
-    if origins.all(|it| it.to_str().is_ok_and(|origin| is_own(origin, host(request)))) && !is_from_other_site(request) {
+    // This also holds for a request without the header.
+    let has_only_own_origins = origins.all(|value| value.to_str().is_ok_and(|origin| is_own(origin, host(request))));
+    if has_only_own_origins && !is_from_other_site(request) {
         return Ok(());
     }
     Err("web pages cannot call the client port; use the web port, and allow the page's origin there")
@@ -21,27 +23,38 @@ pub fn check(request: &Parts) -> Result<(), &'static str> {
 
 /// Returns the host and the port to which a request was sent.
 pub fn host(request: &Parts) -> &str {
-    let header = request.headers.get(HOST).and_then(|host| host.to_str().ok());
-    header.or_else(|| Some(request.uri.authority()?.as_str())).unwrap_or_default()
+    if let Some(header) = request.headers.get(HOST)
+        && let Ok(host) = header.to_str()
+    {
+        return host;
+    }
+    // HTTP/2 has `:authority` in place of that header.
+    request.uri.authority().map_or("", |authority| authority.as_str())
 }
 
 /// Returns whether a browser says that another site has caused a POST. A script on a sibling of the host does not
 /// count, because a proxy may serve it on purpose.
 pub fn is_from_other_site(request: &Parts) -> bool {
-    let has = |name: &str, value: &str| request.headers.get(name).is_some_and(|it| it == value);
-    request.method == Method::POST
-        && (has("sec-fetch-site", "cross-site")
-            || (has("sec-fetch-site", "same-site") && !has("sec-fetch-mode", "cors")))
+    if request.method != Method::POST {
+        return false;
+    }
+    let has = |name: &str, expected: &str| request.headers.get(name).is_some_and(|value| value == expected);
+    if has("sec-fetch-site", "cross-site") {
+        return true;
+    }
+    has("sec-fetch-site", "same-site") && !has("sec-fetch-mode", "cors")
 }
 
 /// Returns whether the origin is the address to which the request was sent. A DNS name does not count, because its
 /// owner can point it at this replica after the page has loaded.
 fn is_own(origin: &str, host: &str) -> bool {
-    let Some(origin) = origin.parse::<Uri>().ok().and_then(|origin| origin.into_parts().authority) else {
+    let Ok(origin) = origin.parse::<Uri>() else { return false };
+    let Some(authority) = origin.authority() else { return false };
+    if *authority != *host {
         return false;
-    };
-    let name = origin.host();
-    origin == *host && (name == "localhost" || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok())
+    }
+    let name = authority.host();
+    name == "localhost" || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
 #[cfg(test)]

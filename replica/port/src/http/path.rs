@@ -16,18 +16,29 @@ pub(crate) fn normalize(uri: &Uri) -> Option<Uri> {
     for segment in uri.path().split('/') {
         match segment {
             "" | "." => {}
-            ".." => drop(segments.pop()),
+            ".." => {
+                segments.pop();
+            }
             name => segments.push(name),
         }
     }
-    let path = Some(format!("/{}", segments.join("/"))).filter(|path| path != uri.path())?;
-    uri.query().map_or_else(|| path.parse(), |query| format!("{path}?{query}").parse()).ok()
+    let path = format!("/{}", segments.join("/"));
+    // The check above also lets a name pass that only starts with a dot.
+    if path == uri.path() {
+        return None;
+    }
+    match uri.query() {
+        Some(query) => format!("{path}?{query}").parse().ok(),
+        None => path.parse().ok(),
+    }
 }
 
 /// Returns a redirect after which the client repeats its method and its body.
 pub(crate) fn redirect(location: &Uri) -> Response<Body> {
     let mut response = super::response(StatusCode::TEMPORARY_REDIRECT, "text/plain", Bytes::new());
-    response.headers_mut().extend(location.to_string().parse().map(|location| (LOCATION, location)));
+    if let Ok(location) = location.to_string().parse() {
+        response.headers_mut().insert(LOCATION, location);
+    }
     response
 }
 
