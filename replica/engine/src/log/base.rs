@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use lockstep_consensus::{HardState, Recovered};
 use lockstep_types::codec::Reader;
-use lockstep_types::{Block, BlockHeader, BlockRef, Digest, Genesis, Height, View};
+use lockstep_types::{Block, BlockHeader, BlockRef, Digest, Genesis, Height};
 use lockstep_wal::{Location, RecoveredRecord};
 
 use super::records::{BASE, BLOCK, BLOCK_HEADER, LEAD, TIMEOUT, read_header, read_reference};
@@ -36,7 +36,7 @@ pub struct Bases {
 }
 
 /// The result of replaying the log on top of one base.
-pub(super) struct Candidate {
+pub(super) struct CandidateChain {
     pub recovered: Recovered,
     /// True if the log has a base record for this base.
     pub installed: bool,
@@ -45,25 +45,31 @@ pub(super) struct Candidate {
     pub commits: VecDeque<Option<Location>>,
 }
 
-impl Candidate {
+impl CandidateChain {
     pub fn new(base: Recovered) -> Self {
-        Candidate { recovered: base, installed: false, locations: VecDeque::new(), commits: VecDeque::new() }
+        CandidateChain { recovered: base, installed: false, locations: VecDeque::new(), commits: VecDeque::new() }
     }
 
+    /// Puts a block on the chain if it fits there. It replaces all blocks at its height or above.
     pub fn replay_block(&mut self, header: &BlockHeader, hash: Digest, location: Location, commit: Option<Location>) {
-        if self.recovered.block(header, hash) {
-            let below = header.height.above(self.recovered.chain().base().height) - 1;
-            self.locations.truncate(usize::try_from(below).expect("a log fits in memory"));
-            self.commits.truncate(self.locations.len());
-            self.locations.push_back(Some(location));
-            self.commits.extend(commit.map(Some));
+        let was_added = self.recovered.block(header, hash);
+        if !was_added {
+            return;
+        }
+        let blocks_below = header.height.above(self.recovered.chain().base().height) - 1;
+        self.locations.truncate(usize::try_from(blocks_below).expect("a log fits in memory"));
+        self.commits.truncate(self.locations.len());
+        self.locations.push_back(Some(location));
+        if commit.is_some() {
+            self.commits.push_back(commit);
         }
     }
 
     /// Returns a block that the chain from this base fails to reach: the last block in the log, or `head` from the
     /// batch metadata. Returns `None` if there is no gap.
     pub fn missing_block(&self, head: Option<BlockRef>) -> Option<BlockRef> {
-        self.recovered.missing().or(head.filter(|head| !self.recovered.accounts_for(*head)))
+        let missing_head = head.filter(|head| !self.recovered.accounts_for(*head));
+        self.recovered.missing().or(missing_head)
     }
 }
 
@@ -71,14 +77,8 @@ impl Candidate {
 pub(super) fn replay_record(
     record: &RecoveredRecord,
     genesis: &Genesis,
-    candidates: &mut [Candidate],
+    candidates: &mut [CandidateChain],
 ) -> Result<(), String> {
-    let view = || {
-        let mut reader = Reader::new(record.payload.clone());
-        let view = reader.view("hard state").map_err(|error| error.to_string())?;
-        reader.finish("hard state").map_err(|error| error.to_string())?;
-        Ok::<View, String>(view)
-    };
     match record.kind {
         kind @ (BLOCK | BLOCK_HEADER) => {
             let decoded = match kind {
@@ -89,12 +89,18 @@ pub(super) fn replay_record(
             if header.service != genesis.service {
                 return Err(format!("block {}@{} belongs to service {}", header.height, header.view, header.service));
             }
-            candidates.iter_mut().for_each(|candidate| candidate.replay_block(&header, hash, record.location, None));
+            for candidate in candidates {
+                candidate.replay_block(&header, hash, record.location, None);
+            }
         }
         kind @ (TIMEOUT | LEAD) => {
-            let view = view()?;
+            let mut reader = Reader::new(record.payload.clone());
+            let view = reader.view("hard state").map_err(|error| error.to_string())?;
+            reader.finish("hard state").map_err(|error| error.to_string())?;
             let hard_state = if kind == TIMEOUT { HardState::Timeout(view) } else { HardState::Lead(view) };
-            candidates.iter_mut().for_each(|candidate| candidate.recovered.hard_state(hard_state));
+            for candidate in candidates {
+                candidate.recovered.hard_state(hard_state);
+            }
         }
         BASE => {
             let block = Reader::decode(record.payload.clone(), read_reference).map_err(|error| error.to_string())?;

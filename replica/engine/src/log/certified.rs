@@ -17,7 +17,7 @@ use lockstep_types::codec::Reader;
 use lockstep_types::{Block, BlockHeader, BlockRef, DecodeError, Digest, FaultModel, Genesis, Height};
 use lockstep_wal::{Compaction, Disk, Location, RecoveredRecord};
 
-use super::base::{Candidate, replay_record};
+use super::base::{CandidateChain, replay_record};
 use super::records::{
     CANDIDATE, CANDIDATE_HEADER, COMMIT, COMMIT_REFERENCE, NOTE, Queued, read_header, read_reference,
 };
@@ -41,7 +41,7 @@ pub(super) struct Certified {
     /// The last segment in which startup has read each note of the history.
     replayed_history: BTreeMap<Digest, u64>,
     /// The last record of the notes that were repeated for the pending compaction.
-    checkpoint: RecordSeq,
+    last_repeated_note: RecordSeq,
     /// The segment of the last compacted block, until the segments below it are released.
     compacted_in: Option<u64>,
     /// The segment from which the durable log holds the whole history.
@@ -56,30 +56,39 @@ impl Certified {
         &mut self,
         record: &RecoveredRecord,
         genesis: &Genesis,
-        bases: &mut [Candidate],
+        bases: &mut [CandidateChain],
     ) -> Result<(), String> {
-        let replayed = match record.kind {
-            _ if genesis.fault_model != FaultModel::Byzantine => return replay_record(record, genesis, bases),
-            CANDIDATE => Block::decode(record.payload.clone()).map(|block| {
+        if genesis.fault_model != FaultModel::Byzantine {
+            return replay_record(record, genesis, bases);
+        }
+        let describe = |error: DecodeError| error.to_string();
+        match record.kind {
+            CANDIDATE => {
+                let block = Block::decode(record.payload.clone()).map_err(describe)?;
                 self.replay_candidate(*block.header(), block.hash(), record.location);
                 self.recovered.candidates.push(block);
-            }),
-            CANDIDATE_HEADER => read_header(record.payload.clone())
-                .map(|(header, hash)| self.replay_candidate(header, hash, record.location)),
-            COMMIT_REFERENCE => Reader::decode(record.payload.clone(), read_reference)
-                .map(|block| self.replay_commit(block, record.location, bases)),
+            }
+            CANDIDATE_HEADER => {
+                let (header, hash) = read_header(record.payload.clone()).map_err(describe)?;
+                self.replay_candidate(header, hash, record.location);
+            }
             COMMIT => {
-                read_commit(record.payload.clone()).map(|(block, _)| self.replay_commit(block, record.location, bases))
+                let (decided, _) = read_commit(record.payload.clone()).map_err(describe)?;
+                self.replay_commit(decided, record.location, bases);
+            }
+            COMMIT_REFERENCE => {
+                let decided = Reader::decode(record.payload.clone(), read_reference).map_err(describe)?;
+                self.replay_commit(decided, record.location, bases);
             }
             NOTE => {
                 if lockstep_bft::Recovered::is_history(&record.payload) {
                     self.replayed_history.insert(Digest::of(&record.payload), record.location.segment());
                 }
-                self.recovered.note(record.payload.clone())
+                self.recovered.note(record.payload.clone()).map_err(describe)?;
             }
-            _ => return replay_record(record, genesis, bases),
-        };
-        replayed.map_err(|error| error.to_string())
+            _ => replay_record(record, genesis, bases)?,
+        }
+        Ok(())
     }
 
     fn replay_candidate(&mut self, header: BlockHeader, hash: Digest, location: Location) {
@@ -87,15 +96,16 @@ impl Certified {
         self.replayed_headers.insert(hash, header);
     }
 
-    fn replay_commit(&mut self, decided: BlockRef, commit: Location, bases: &mut [Candidate]) {
+    fn replay_commit(&mut self, decided: BlockRef, commit: Location, bases: &mut [CandidateChain]) {
+        // A decision ends all candidates of its height, so none of the others is kept.
         let location = std::mem::take(&mut self.candidates).remove(&decided.hash).flatten();
         let header = std::mem::take(&mut self.replayed_headers).remove(&decided.hash);
         self.recovered.candidates.clear();
         for base in bases {
-            match header.as_ref().zip(location) {
-                Some((header, location)) => base.replay_block(header, decided.hash, location, Some(commit)),
+            match (&header, location) {
+                (Some(header), Some(location)) => base.replay_block(header, decided.hash, location, Some(commit)),
                 // The candidate was in a compacted segment, so only a base at or above the block can be used.
-                None => base.recovered.base(decided),
+                _ => base.recovered.base(decided),
             }
         }
     }
@@ -108,10 +118,15 @@ impl Certified {
         tail: Option<Tail>,
     ) -> Result<(), DecodeError> {
         self.commits = commits;
-        // A view without a leader stands in for metadata that was lost.
-        self.recovered.damage =
-            target.map(|Watermark { rank: (view, height), .. }| (!view.is_nobodys()).then_some(height));
-        tail.map_or(Ok(()), |tail| tail.restore(&mut self.recovered))
+        self.recovered.damage = target.map(|watermark| {
+            let (view, height) = watermark.rank;
+            // A view without a leader stands in for metadata that was lost.
+            if view.is_nobodys() { None } else { Some(height) }
+        });
+        if let Some(tail) = tail {
+            tail.restore(&mut self.recovered)?;
+        }
+        Ok(())
     }
 
     pub fn on_durable(&mut self, durable: RecordSeq) {
@@ -123,13 +138,21 @@ impl Certified {
 
     /// Takes as much of a pending compaction as a restart can do without.
     pub fn release(&mut self, pending: &mut Option<Compaction>, durable: RecordSeq) -> Option<Compaction> {
-        let unneeded_below = self.compacted_in.take().map(|segment| segment.min(self.history_from));
-        if self.checkpoint <= durable { pending.take() } else { Some(pending.as_ref()?.keeping(unneeded_below?)) }
+        let compacted_in = self.compacted_in.take();
+        if self.last_repeated_note <= durable {
+            return pending.take();
+        }
+        // The repeated notes are not durable yet, so a restart needs the earlier ones: the journal, which follows the
+        // last compacted block, and the history. The compaction stays pending for the segments that hold them.
+        let unneeded_below = compacted_in?.min(self.history_from);
+        pending.as_ref().map(|compaction| compaction.keeping(unneeded_below))
     }
 
     /// Adds the commit record of a restored block. The crash model has none.
     pub fn add_restored(&mut self, commit: Option<Location>) {
-        self.commits.extend(commit.map(Some));
+        if commit.is_some() {
+            self.commits.push_back(commit);
+        }
     }
 
     /// Returns the location of the commit record of the block at this index of the log.
@@ -146,8 +169,10 @@ impl Certified {
 
 pub(super) fn read_commit(payload: Bytes) -> Result<(BlockRef, Certificate), DecodeError> {
     let mut reader = Reader::new(payload);
-    let commit = (read_reference(&mut reader)?, Certificate::read(&mut reader)?);
-    reader.finish("commit record").map(|()| commit)
+    let decided = read_reference(&mut reader)?;
+    let certificate = Certificate::read(&mut reader)?;
+    reader.finish("commit record")?;
+    Ok((decided, certificate))
 }
 
 impl<D: Disk> Log<D> {
@@ -182,10 +207,14 @@ impl<D: Disk> Log<D> {
 
     /// Notes the location of a record that holds the body of `block`, or that has `decided` a height.
     pub(super) fn locate_certified(&mut self, block: Option<BlockRef>, decided: Option<Height>, location: Location) {
-        if let Some(candidate) = block.and_then(|block| self.certified.candidates.get_mut(&block.hash)) {
+        if let Some(block) = block
+            && let Some(candidate) = self.certified.candidates.get_mut(&block.hash)
+        {
             *candidate = Some(location);
         }
-        if let Some(height) = decided.filter(|height| *height > self.base) {
+        if let Some(height) = decided
+            && height > self.base
+        {
             let index = self.index(height);
             self.certified.commits[index] = Some(location);
         }
@@ -193,7 +222,7 @@ impl<D: Disk> Log<D> {
 
     /// Makes the next compaction wait until all records that are queued now are durable.
     pub(crate) fn hold_compaction(&mut self) {
-        self.certified.checkpoint = self.queued;
+        self.certified.last_repeated_note = self.queued;
     }
 
     /// Notes that the records queued after `before` repeat the whole history. There are none if it is empty.
@@ -205,7 +234,8 @@ impl<D: Disk> Log<D> {
 
     /// Returns the certificate of the block at `height`.
     pub(crate) fn certificate(&self, height: Height) -> Result<Certificate, ReadError> {
-        if let Some((.., certificate)) = self.certified.unsynced.iter().find(|(_, decided, _)| *decided == height) {
+        let unsynced = self.certified.unsynced.iter().find(|(_, decided, _)| *decided == height);
+        if let Some((.., certificate)) = unsynced {
             return Ok(certificate.clone());
         }
         let location = self.certified.commits[self.index(height)].expect("a durable commit record has a location");

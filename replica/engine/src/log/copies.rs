@@ -82,7 +82,9 @@ impl BlockCopy {
     fn encode(&self) -> Vec<u8> {
         let certificate = self.certificate.as_ref().map(Certificate::encode).unwrap_or_default();
         let mut out = Writer::default();
-        self.block.write(out.u16(VERSION)).bytes(&certificate);
+        out.u16(VERSION);
+        self.block.write(&mut out);
+        out.bytes(&certificate);
         out.finish()
     }
 
@@ -109,10 +111,8 @@ impl BlockCopy {
         let block = Block::read(&mut reader)?;
         let encoded_certificate = reader.bytes("certificate")?;
         reader.finish("copy of a block")?;
-        let certificate = match encoded_certificate.is_empty() {
-            true => None,
-            false => Some(Certificate::decode(encoded_certificate)?),
-        };
+        let certificate =
+            if encoded_certificate.is_empty() { None } else { Some(Certificate::decode(encoded_certificate)?) };
         Ok(BlockCopy { block, certificate })
     }
 }
@@ -171,7 +171,9 @@ impl Copies {
     #[inline]
     pub fn take_up_to(&mut self, base: Height) -> Vec<BlockId> {
         let mut unneeded = Vec::new();
-        while let Some(lowest) = self.files.first().copied().filter(|lowest| lowest.height <= base) {
+        while let Some(&lowest) = self.files.first()
+            && lowest.height <= base
+        {
             self.files.remove(&lowest);
             self.on_chain.remove(&lowest.height);
             unneeded.push(lowest);

@@ -20,7 +20,7 @@ use lockstep_types::{
 };
 use lockstep_wal::{BatchPlace, Disk, Gap, Location, Loss, OpenError, Options, RecoveredRecord, Wal, segment_file};
 
-use super::base::Candidate;
+use super::base::CandidateChain;
 use super::certified::{Certified, read_commit};
 use super::copies::{BlockCopy, BlockId};
 use super::detached::{Detached, Records, Stored, id_of};
@@ -41,7 +41,7 @@ pub struct DamagedLog<D: Disk> {
 
 /// The longest chain that the intact blocks form.
 pub struct Linked {
-    candidate: Candidate,
+    candidate: CandidateChain,
     /// The head that the log had before the damage.
     goal: BlockRef,
 }
@@ -74,7 +74,8 @@ struct Findings {
     installed: BTreeSet<BlockRef>,
     /// In the Byzantine model, the blocks that wait for their commit records.
     undecided: BTreeMap<Digest, (BlockHeader, Location)>,
-    /// The membership changes that those blocks make. Their notes may be lost.
+    /// The membership changes that the decided blocks make. Their notes may be lost, so consensus gets these as well,
+    /// after the changes from unproven notes.
     epoch_changes: Vec<EpochChange>,
     tail: TailScan,
     /// The damaged batches from that of the last intact decision on.
@@ -101,10 +102,15 @@ impl Findings {
                 let candidate = std::mem::take(&mut self.undecided).remove(&decided.hash);
                 if let Some((header, location)) = candidate {
                     self.add_block(decided, header, Records { block: location, commit: Some(record.location) });
-                    self.epoch_changes.extend(header.change.map(|_| EpochChange { header, certificate }));
+                    if header.change.is_some() {
+                        self.epoch_changes.push(EpochChange { header, certificate });
+                    }
                 }
             }
-            BASE => _ = self.installed.insert(Reader::decode(payload, read_reference)?),
+            BASE => {
+                let block = Reader::decode(payload, read_reference)?;
+                self.installed.insert(block);
+            }
             _ => {}
         }
         self.tail.add(record.kind, record.payload.clone());
@@ -133,6 +139,14 @@ struct DamagedReplay<'a> {
     error: Option<LogError>,
 }
 
+impl DamagedReplay<'_> {
+    fn replay(&mut self, record: &RecoveredRecord) -> Result<(), String> {
+        // Without any base, this only validates the record and collects what Byzantine consensus needs.
+        self.certified.replay(record, self.genesis, &mut [])?;
+        self.found.add_record(record).map_err(|error| error.to_string())
+    }
+}
+
 impl lockstep_wal::Replay for DamagedReplay<'_> {
     fn record(&mut self, record: RecoveredRecord) {
         self.records += 1;
@@ -142,10 +156,9 @@ impl lockstep_wal::Replay for DamagedReplay<'_> {
         if matches!(record.kind, COMMIT | BASE) {
             self.found.latest_damage.clear();
         }
-        // Without any base, this only validates the record and collects what Byzantine consensus needs.
-        let replayed = self.certified.replay(&record, self.genesis, &mut []);
-        let added = replayed.and_then(|()| self.found.add_record(&record).map_err(|error| error.to_string()));
-        self.error = added.err().map(|reason| LogError::Record { record: self.records, reason });
+        if let Err(reason) = self.replay(&record) {
+            self.error = Some(LogError::Record { record: self.records, reason });
+        }
     }
 
     /// Takes only blocks, which count for nothing unless a known hash names them.
@@ -252,7 +265,8 @@ impl<D: Disk> DamagedLog<D> {
 
     /// Returns whether the service had other members when this replica last wrote to its log.
     pub fn has_peers(&self) -> bool {
-        self.wal.metadata.dispensable || self.wal.peer_records != *PeerRecords::NONE
+        let knows_peers = self.wal.peer_records != *PeerRecords::NONE;
+        self.wal.metadata.dispensable || knows_peers
     }
 
     /// Returns the head that the log had before its damage.
@@ -278,6 +292,7 @@ impl<D: Disk> DamagedLog<D> {
     ) -> Linked {
         let base_blocks: Vec<BlockRef> = bases.iter().map(|base| base.chain().base()).collect();
         let was_compacted = self.wal.first_segment > 1;
+        // `may_replace_blocks` may read a whole snapshot, so it is asked only once for each.
         let mut verdicts = BTreeMap::new();
         let mut may_be_base = |index: usize| {
             let block = base_blocks[index];
@@ -289,6 +304,7 @@ impl<D: Disk> DamagedLog<D> {
                 || is_compaction_base;
             is_ordinary_base || *verdicts.entry(block).or_insert_with(|| may_replace_blocks(block))
         };
+
         // What follows a gap may be users' data, so only blocks with a known hash are used, or those before any gap.
         let before_first_loss = self.found.before_losses.first().copied().flatten();
         let recorded_head = self.wal.metadata.head.unwrap_or(BlockRef::GENESIS);
@@ -316,6 +332,7 @@ impl<D: Disk> DamagedLog<D> {
         mut lend: impl FnMut(BlockId) -> Option<BlockCopy>,
     ) -> io::Result<Linked> {
         let is_base = |id: BlockId| bases.iter().any(|base| id_of(base.chain().base()) == id);
+        // If no log can complete the chain to the goal, settle for the last block before a gap, latest first.
         let earlier_heads: Vec<BlockRef> = self.found.before_losses.iter().rev().flatten().copied().collect();
         for head in [goal].into_iter().chain(earlier_heads) {
             let mut next = id_of(head);
@@ -347,8 +364,11 @@ impl<D: Disk> DamagedLog<D> {
 
     /// Returns the height of the highest block that keeps a chain from being complete.
     pub fn missing_block(&self, linked: &Linked) -> Option<Height> {
-        let missing = self.first_missing(id_of(linked.goal), |_| false);
-        missing.filter(|_| !linked.is_complete()).map(|id| id.height)
+        if linked.is_complete() {
+            return None;
+        }
+        let missing = self.first_missing(id_of(linked.goal), |_| false)?;
+        Some(missing.height)
     }
 
     /// Returns an intact copy of a block.
@@ -367,13 +387,17 @@ impl<D: Disk> DamagedLog<D> {
         may_be_base: &mut impl FnMut(usize) -> bool,
     ) -> Linked {
         let mut chain_to = |head: BlockRef| self.chain_to(head, bases, may_be_base);
-        let candidate = chain_to(goal).unwrap_or_else(|| {
-            let to_snapshot = bases.iter().rev().find_map(|base| chain_to(base.chain().base()));
-            let to_snapshot = to_snapshot.expect("the genesis is a chain");
-            let snapshot = to_snapshot.recovered.chain().head();
-            let to_fallback = fallback.and_then(&mut chain_to);
-            to_fallback.filter(|longer| longer.recovered.chain().holds(snapshot)).unwrap_or(to_snapshot)
-        });
+        if let Some(candidate) = chain_to(goal) {
+            return Linked { candidate, goal };
+        }
+
+        let to_snapshot = bases.iter().rev().find_map(|base| chain_to(base.chain().base()));
+        let to_snapshot = to_snapshot.expect("the genesis is a chain");
+        let snapshot = to_snapshot.recovered.chain().head();
+        let candidate = match fallback.and_then(chain_to) {
+            Some(longer) if longer.recovered.chain().holds(snapshot) => longer,
+            _ => to_snapshot,
+        };
         Linked { candidate, goal }
     }
 
@@ -383,16 +407,18 @@ impl<D: Disk> DamagedLog<D> {
         head: BlockRef,
         bases: &[Recovered],
         may_be_base: &mut impl FnMut(usize) -> bool,
-    ) -> Option<Candidate> {
+    ) -> Option<CandidateChain> {
         let ancestry: Vec<BlockId> = self.found.blocks.ancestry(id_of(head)).collect();
+        // The ancestry starts with the head, so a base can appear only at its depth below the head.
         let (base, depth) = bases.iter().enumerate().find_map(|(index, base)| {
             let block = base.chain().base();
-            let depth = usize::try_from(head.height.get().checked_sub(block.height.get())?).ok()?;
+            let depth = head.height.get().checked_sub(block.height.get())?;
+            let depth = usize::try_from(depth).ok()?;
             let is_ancestor = ancestry.get(depth) == Some(&id_of(block));
             (is_ancestor && may_be_base(index)).then_some((base, depth))
         })?;
 
-        let mut candidate = Candidate::new(base.clone());
+        let mut candidate = CandidateChain::new(base.clone());
         candidate.installed = self.found.installed.contains(&base.chain().base());
         let is_byzantine = self.model == FaultModel::Byzantine;
         for id in ancestry[..depth].iter().rev() {
@@ -427,11 +453,16 @@ impl<D: Disk> DamagedLog<D> {
             FaultModel::Byzantine => recovery::Ballots::Intact(self.found.tail.to_tail(head)),
             _ => recovery::Ballots::None,
         };
+
         let existing_rank = self.wal.saved_metadata(existing.as_ref())?.map(|(saved, _)| saved.highest);
         let head_rank = head.unwrap_or(BlockRef::GENESIS).rank();
-        if let Some(existing) = existing.filter(|_| existing_rank >= Some(head_rank)) {
+        let existing_covers_head = existing_rank >= Some(head_rank);
+        if let Some(existing) = existing
+            && existing_covers_head
+        {
             return existing.continue_with(&*self.wal.disk, &ballots).map_err(LogError::from);
         }
+
         // The replica has only to become what it was. Its highest rank may be that of blocks which it had replaced.
         let mut metadata = self.wal.metadata;
         metadata.highest = head_rank;
@@ -453,6 +484,7 @@ impl<D: Disk> DamagedLog<D> {
         let Findings { mut blocks, gaps, .. } = self.found;
         let (mut log, recovered, peer_records) = self.wal.into_log(linked.candidate, newest, target)?;
 
+        // Opening the log has rewritten the damaged headers.
         let lasting_gaps = gaps.values().filter(|gap| !is_in_header(gap));
         log.damaged_segments = lasting_gaps.map(|gap| (gap.segment, describe(gap))).collect();
         if !is_complete {

@@ -14,7 +14,7 @@
 //! With that block it reaches the chain, and blocks 3 to 7 are restored together. Until then, peers can fetch 4, 6
 //! and 7 from this replica.
 //!
-//! The header of 4 already names 3. That block is probably on the way, so it is fetched beside 5 to save a round trip.
+//! The header of 4 already names 3. That block is probably on the way, so it is fetched with 5 to save a round trip.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,8 +76,11 @@ impl Detached {
     pub fn insert(&mut self, hash: Digest, stored: Stored) {
         self.blocks.entry(hash).or_insert(stored);
         self.absent_parents.remove(&BlockId { height: stored.header.height, hash });
-        let absent_parent = parent_of(&stored.header).filter(|parent| self.get(*parent).is_none());
-        self.absent_parents.extend(absent_parent);
+        if let Some(parent) = parent_of(&stored.header)
+            && self.get(parent).is_none()
+        {
+            self.absent_parents.insert(parent);
+        }
     }
 
     /// Returns the blocks below `block` at which the walk will probably stop next, highest first.
@@ -121,7 +124,8 @@ impl Detached {
 
     /// Returns the last blocks of the former chain that are here and not on `chain`, lowest first.
     pub fn replaced_by(&self, chain: &Chain) -> Vec<BlockId> {
-        let ancestry = self.former_head.into_iter().flat_map(|head| self.ancestry(id_of(head)));
+        let Some(head) = self.former_head else { return Vec::new() };
+        let ancestry = self.ancestry(id_of(head));
         let mut replaced: Vec<BlockId> = ancestry.take_while(|id| id.is_detached_from(chain)).collect();
         replaced.reverse();
         replaced
@@ -135,11 +139,10 @@ impl Detached {
             // The chain has passed the walk, perhaps on another branch.
             stopped_at = id_of(head);
         }
-        let ends_walk = |id: &BlockId| id.height <= committed || chain.holds_hash(id.height, id.hash);
         let mut reached = stopped_at;
         for id in self.ancestry(stopped_at) {
             reached = id;
-            if ends_walk(&id) {
+            if id.height <= committed || chain.holds_hash(id.height, id.hash) {
                 break;
             }
         }

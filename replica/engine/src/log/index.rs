@@ -40,7 +40,9 @@ fn file_name(segment: u64) -> String {
 
 /// Returns the segment whose index has this file name.
 pub fn indexed_segment(file: &str) -> Option<u64> {
-    file.strip_prefix(PREFIX)?.parse().ok().filter(|segment| file_name(*segment) == file)
+    let segment = file.strip_prefix(PREFIX)?.parse().ok()?;
+    // Parsing also accepts other spellings of the number.
+    (file_name(segment) == file).then_some(segment)
 }
 
 /// Returns the records in the index of a segment with this digest, unless it has none or a height above `executed`.
@@ -54,23 +56,37 @@ pub(super) fn read(
     executed: Height,
 ) -> Result<Option<Vec<RecoveredRecord>>, Damage> {
     let file = file_name(segment);
-    let mut reader = match sealed::read(disk, &file) {
+    let contents = match sealed::read(disk, &file) {
+        Ok(contents) => Bytes::from(contents),
         Err(damage) if damage == Damage::missing(&file) => return Ok(None),
-        read => Reader::new(Bytes::from(read?)),
+        Err(damage) => return Err(damage),
     };
-    let mut decode = || {
-        let is_usable = reader.u16("version")? == VERSION
-            && reader.array("digest")? == *digest
-            && reader.height("height")? <= executed;
-        let mut records = Vec::new();
-        while is_usable && reader.remaining() > 0 {
-            let kind = reader.u8("kind")?;
-            let location = Location::new(segment, reader.u32("offset")?.into(), reader.u32("size")?);
-            records.push(RecoveredRecord { seq: BatchSeq::new(0), kind, location, payload: reader.bytes("payload")? });
-        }
-        Ok::<_, DecodeError>(is_usable.then_some(records))
-    };
-    decode().map_err(|error| Damage::new(&file, error))
+    decode(contents, segment, digest, executed).map_err(|error| Damage::new(&file, error))
+}
+
+fn decode(
+    contents: Bytes,
+    segment: u64,
+    digest: &[u8; 32],
+    executed: Height,
+) -> Result<Option<Vec<RecoveredRecord>>, DecodeError> {
+    let mut reader = Reader::new(contents);
+    let is_usable =
+        reader.u16("version")? == VERSION && reader.array("digest")? == *digest && reader.height("height")? <= executed;
+    if !is_usable {
+        return Ok(None);
+    }
+
+    let mut records = Vec::new();
+    while reader.remaining() > 0 {
+        let kind = reader.u8("kind")?;
+        let offset = reader.u32("offset")?;
+        let size = reader.u32("size")?;
+        let payload = reader.bytes("payload")?;
+        let location = Location::new(segment, offset.into(), size);
+        records.push(RecoveredRecord { seq: BatchSeq::new(0), kind, location, payload });
+    }
+    Ok(Some(records))
 }
 
 /// The index of a segment while it is being built.
@@ -89,13 +105,21 @@ impl Indexing {
     /// A failure only leaves the segment without an index. The scrubber reports a damaged one.
     pub(crate) fn step(mut self: Box<Self>, disk: &impl Disk) -> Option<Box<Self>> {
         let id = self.id;
-        let mut check = self.check.take().or_else(|| SegmentCheck::begin(disk, &id, self.segment).ok())?;
+        let mut check = match self.check.take() {
+            Some(check) => check,
+            None => SegmentCheck::begin(disk, &id, self.segment).ok()?,
+        };
         let mut is_valid = true;
-        let is_complete = check.advance(disk, &id, BYTES_PER_JOB, &mut |it| is_valid &= self.add(it).is_ok());
-        if !is_complete.ok().filter(|_| is_valid)? {
+        let mut add_record = |record| is_valid &= self.add(record).is_ok();
+        let is_complete = check.advance(disk, &id, BYTES_PER_JOB, &mut add_record).ok()?;
+        if !is_valid {
+            return None;
+        }
+        if !is_complete {
             self.check = Some(check);
             return Some(self);
         }
+
         let mut out = Writer::default();
         out.u16(VERSION).raw(check.digest()).height(self.highest).raw(&self.records.finish());
         let contents = sealed::seal(out.finish());
@@ -106,13 +130,15 @@ impl Indexing {
         None
     }
 
+    /// Appends the shortened form of a record. A journal entry only raises the highest height.
     fn add(&mut self, RecoveredRecord { kind, location, payload, .. }: RecoveredRecord) -> Result<(), DecodeError> {
         let mut reader = Reader::new(payload.clone());
         let (kind, payload) = match kind {
             BLOCK | CANDIDATE => {
                 let header = BlockHeader::decode(&mut reader)?;
                 self.highest = self.highest.max(header.height);
-                (if kind == BLOCK { BLOCK_HEADER } else { CANDIDATE_HEADER }, header.encode().into())
+                let header_kind = if kind == BLOCK { BLOCK_HEADER } else { CANDIDATE_HEADER };
+                (header_kind, header.encode().into())
             }
             COMMIT => (COMMIT_REFERENCE, encode_reference(read_reference(&mut reader)?)),
             NOTE if let Some(height) = lockstep_bft::Recovered::journal_height(&payload) => {
@@ -161,24 +187,33 @@ impl Indexer {
 
     fn start_jobs(&mut self, is_wanted: bool, log: &Log<impl Disk>, out: &mut Outbox) {
         let full = log.full_segments();
-        if self.files.first().is_some_and(|first| *first < full.start) {
+        let has_outdated_files = self.files.first().is_some_and(|first| *first < full.start);
+        if has_outdated_files {
             let kept = self.files.split_off(&full.start);
-            out.start_job(Job::RemoveIndexes(std::mem::replace(&mut self.files, kept).into_iter().collect()));
+            let outdated = std::mem::replace(&mut self.files, kept);
+            out.start_job(Job::RemoveIndexes(outdated.into_iter().collect()));
         }
+
+        // Skip the segments that are compacted, and those whose indexes are known to be valid.
         self.next = self.next.max(full.start);
         while self.used.remove(&self.next) {
             self.next += 1;
         }
         if is_wanted && self.next < full.end {
-            let (id, segment, records) = (log.id(), self.next, Writer::default());
-            out.start_job(Job::Index(Box::new(Indexing { id, segment, check: None, records, highest: Height::ZERO })));
+            let segment = self.next;
+            let indexing =
+                Indexing { id: log.id(), segment, check: None, records: Writer::default(), highest: Height::ZERO };
+            out.start_job(Job::Index(Box::new(indexing)));
             self.files.insert(segment);
-            (self.next, self.is_running) = (segment + 1, true);
+            self.next = segment + 1;
+            self.is_running = true;
         }
     }
 
     pub fn on_indexed(&mut self, rest: Option<Box<Indexing>>, out: &mut Outbox) {
         self.is_running = rest.is_some();
-        rest.into_iter().for_each(|rest| out.start_job(Job::Index(rest)));
+        if let Some(rest) = rest {
+            out.start_job(Job::Index(rest));
+        }
     }
 }

@@ -46,7 +46,8 @@ impl BatchMetadata {
     /// Returns the highest round in the hard state or in any written block.
     pub fn round(&self) -> u64 {
         let voted_or_led = self.timeout.max(self.lead).unwrap_or(View::ZERO);
-        voted_or_led.max(self.highest.0).round
+        let (written_view, _) = self.highest;
+        voted_or_led.max(written_view).round
     }
 
     pub fn watermark(&self) -> Watermark {
@@ -87,26 +88,29 @@ impl BatchMetadata {
     pub fn decode(bytes: Bytes) -> Result<(Self, PeerRecords), DecodeError> {
         let mut reader = Reader::new(bytes);
         let found = reader.u8("batch metadata version")?;
-        if ![Self::VERSION, Self::PREVIOUS_VERSION].contains(&found) {
-            return Err(match found > Self::VERSION {
-                true => DecodeError::NewerVersion {
-                    what: "batch metadata",
-                    found: found.into(),
-                    known: Self::VERSION.into(),
-                },
-                false => DecodeError::UnknownTag { what: "batch metadata version", tag: found },
+        if found > Self::VERSION {
+            return Err(DecodeError::NewerVersion {
+                what: "batch metadata",
+                found: found.into(),
+                known: Self::VERSION.into(),
             });
         }
+        if found != Self::VERSION && found != Self::PREVIOUS_VERSION {
+            return Err(DecodeError::UnknownTag { what: "batch metadata version", tag: found });
+        }
+
         let view = reader.view("batch metadata head")?;
         let height = reader.height("batch metadata head")?;
         let hash: Digest = reader.digest("batch metadata head")?;
-        let known = |view: View| (view > View::ZERO).then_some(view);
         let watermark = rollback::decode_watermark(&mut reader)?;
+        let lead = reader.view("batch metadata lead view")?;
+        // The encoding has zero in the place of a missing head or view.
+        let known = |view: View| (view > View::ZERO).then_some(view);
         let mut metadata = BatchMetadata {
             head: (height > Height::ZERO).then_some(BlockRef { view, height, hash }),
             highest: watermark.rank,
             timeout: known(watermark.voted),
-            lead: known(reader.view("batch metadata lead view")?),
+            lead: known(lead),
             dispensable: false,
         };
         let rollback_state = PeerRecords::decode(&mut reader)?;

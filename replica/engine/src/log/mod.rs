@@ -28,6 +28,16 @@
 //! stays until its replacement is durable. A compaction thus never includes a segment that a restart needs, and the
 //! host can free full segments while a batch waits for disk space.
 //!
+//! For example, a new leader has replaced block 5 with 5', and block 7 is still queued:
+//!
+//! ```text
+//! segment 1   segment 2   segment 3   queue
+//! 1  2  3     4  5        5'  6       7
+//! ```
+//!
+//! Compacting through block 4 makes that block the base and leaves 5', 6 and 7. Segment 1 can go at once, and segment 2
+//! as soon as 5' is durable.
+//!
 //! # Opening and recovery
 //!
 //! [`Log::open`] replays the WAL against every possible base and picks the lowest one from which the blocks form an
@@ -167,7 +177,8 @@ impl<D: Disk> Log<D> {
     /// Returns the damage that has cost no record when the log was opened: one report for each segment in which
     /// metadata corruption was repaired, and for each damaged index.
     pub(crate) fn harmless_damage(&self) -> impl Iterator<Item = Damage> {
-        let repaired = self.repaired.chunk_by(|one, next| one.segment == next.segment).map(|of_segment| {
+        let by_segment = self.repaired.chunk_by(|one, next| one.segment == next.segment);
+        let repaired = by_segment.map(|of_segment| {
             let MetadataCorruption { segment, offset } = of_segment[0];
             Damage::new(
                 lockstep_wal::segment_file(segment),
@@ -264,19 +275,14 @@ impl<D: Disk> Log<D> {
         if !self.reserver.allows(self.metadata.dispensable) {
             return None;
         }
-        let mut size = 0;
-        let count = self
-            .queue
-            .iter()
-            .take_while(|(_, record)| {
-                let first = size == 0;
-                size += 256 + record.size();
-                first || size <= BATCH_BYTES.min(self.wal.max_batch_bytes() as usize)
-            })
-            .count();
+
+        let count = self.next_batch_len();
         let rest = self.queue.split_off(count);
         let batch = std::mem::replace(&mut self.queue, rest);
         let last = batch.last().expect("the queue is not empty").0;
+
+        // The WAL assigns the locations only when it prepares the batch. Until then, `contents` remembers for each
+        // record the block whose body it holds and the height that it decides.
         let mut contents = Vec::with_capacity(batch.len());
         let mut records = Vec::with_capacity(batch.len());
         self.syncing_commands = 0;
@@ -297,21 +303,37 @@ impl<D: Disk> Log<D> {
             contents.push((record.block().map(Block::reference), decided));
             records.push(record.encode());
         }
+
         let (prepared, locations) = self
             .wal
             .prepare(records, self.metadata.encode(rollback_state))
             .expect("startup checked that the largest block fits, and the batch size is limited above");
         for ((block, decided), location) in contents.into_iter().zip(locations) {
             self.locate_certified(block, decided, location);
-            // A block that was replaced while queued is still written, but its height now belongs to another block.
             let Some(block) = block else { continue };
-            if self.bodies.get(&block.height).is_some_and(|(_, body)| body.hash() == block.hash) {
+            // A block that was replaced while queued is still written, but its height now belongs to another block.
+            let is_on_chain = self.bodies.get(&block.height).is_some_and(|(_, body)| body.hash() == block.hash);
+            if is_on_chain {
                 let index = self.index(block.height);
                 self.locations[index] = Some(location);
             }
         }
         self.syncing = Some((prepared.seq(), last, self.metadata.watermark()));
         Some(prepared)
+    }
+
+    /// Returns how many of the queued records fit into one batch. The first always does.
+    fn next_batch_len(&self) -> usize {
+        let mut bytes = 0;
+        for (index, (_, record)) in self.queue.iter().enumerate() {
+            // The constant allows for the small parts of a record, which `size` leaves out.
+            bytes += 256 + record.size();
+            let fits = index == 0 || bytes <= BATCH_BYTES.min(self.wal.max_batch_bytes() as usize);
+            if !fits {
+                return index;
+            }
+        }
+        self.queue.len()
     }
 
     /// Records that `batch`, the batch being synced, is durable. Returns the last durable record.
@@ -381,9 +403,10 @@ impl<D: Disk> Log<D> {
     /// Compacts the log up to and including `height`. That block must be durable, and a durable snapshot on this
     /// replica or on a quorum must cover it.
     pub fn compact_through(&mut self, height: Height) {
-        let gone = usize::try_from(height.above(self.base)).expect("a log fits in memory").min(self.locations.len());
-        let last = self.locations.drain(..gone).next_back().flatten();
-        self.certified.compact(gone, last);
+        let covered = usize::try_from(height.above(self.base)).expect("a log fits in memory");
+        let dropped = covered.min(self.locations.len());
+        let last_dropped = self.locations.drain(..dropped).next_back().flatten();
+        self.certified.compact(dropped, last_dropped);
         self.base = self.base.max(height);
         self.bodies = self.bodies.split_off(&height.next());
         self.schedule_compaction();
@@ -415,7 +438,8 @@ impl<D: Disk> Log<D> {
     /// or may not apply yet.
     pub fn evict_blocks(&mut self, upto: Height) {
         while let Some(entry) = self.bodies.first_entry() {
-            if *entry.key() > upto || entry.get().0 > self.durable {
+            let (record, _) = entry.get();
+            if *entry.key() > upto || *record > self.durable {
                 return;
             }
             entry.remove();
@@ -427,13 +451,21 @@ impl<D: Disk> Log<D> {
     fn schedule_compaction(&mut self) {
         let base = self.base;
         self.detached.retain(|id| id.height > base);
+
         let segments = self.locations.iter().flatten().map(Location::segment);
         // There is none if no remaining block has been written yet.
-        let mut first = segments.chain(self.detached.first_segment()).min().unwrap_or(u64::MAX);
-        if let Some(replaced) = self.replaced.as_mut().filter(|replaced| replaced.segment < first) {
-            (first, replaced.delays_compaction) = (replaced.segment, true);
+        let mut first_needed = segments.chain(self.detached.first_segment()).min().unwrap_or(u64::MAX);
+        if let Some(replaced) = &mut self.replaced
+            && replaced.segment < first_needed
+        {
+            first_needed = replaced.segment;
+            replaced.delays_compaction = true;
         }
-        self.compaction = self.wal.compact_below(first).or(self.compaction.take());
+
+        // A new compaction reaches further than the pending one, so it can take its place.
+        if let Some(compaction) = self.wal.compact_below(first_needed) {
+            self.compaction = Some(compaction);
+        }
     }
 
     /// Protects the blocks from `index` on until the record that replaces them is durable.
@@ -443,7 +475,8 @@ impl<D: Disk> Log<D> {
         let segments = self.locations.range(index..).map(|location| location.map_or(active, |known| known.segment()));
         let Some(segment) = segments.min() else { return };
         let replaced = self.replaced.get_or_insert(Replaced { segment, by, delays_compaction: false });
-        (replaced.segment, replaced.by) = (replaced.segment.min(segment), by);
+        replaced.segment = replaced.segment.min(segment);
+        replaced.by = by;
     }
 
     /// Ends that protection if the replacements are durable.
@@ -457,8 +490,9 @@ impl<D: Disk> Log<D> {
     /// Returns the segments that are full and durable. While a batch is being synced, the newest full segment is
     /// excluded, because that batch may be the one that seals it.
     pub fn full_segments(&self) -> Range<u64> {
-        let in_flight = u64::from(self.syncing.is_some());
-        self.wal.first_segment()..self.wal.active_segment() - in_flight
+        let active = self.wal.active_segment();
+        let end = if self.syncing.is_some() { active - 1 } else { active };
+        self.wal.first_segment()..end
     }
 
     /// Returns the segment and the offset at which the last durable batch ends. All lower segments are sealed.
@@ -469,13 +503,15 @@ impl<D: Disk> Log<D> {
     /// Returns the segment of the block at `height`, which must be above the base. Returns `None` if the block is not
     /// in a batch yet.
     pub fn segment_of(&self, height: Height) -> Option<u64> {
-        self.locations.get(self.index(height))?.as_ref().map(|location| location.segment())
+        let location = self.locations.get(self.index(height))?;
+        location.as_ref().map(Location::segment)
     }
 
     /// Returns the size of each block in a range of heights above the base.
     pub(crate) fn block_sizes(&self, after: Height, last: Height) -> impl Iterator<Item = usize> {
-        let locations =
-            self.locations.iter().take(last.above(self.base) as usize).skip(after.above(self.base) as usize);
+        let start = after.above(self.base) as usize;
+        let end = last.above(self.base) as usize;
+        let locations = self.locations.iter().take(end).skip(start);
         locations.flatten().map(|location| location.bytes() as usize)
     }
 

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use lockstep_consensus::{HardState, RecordSeq, Recovered};
 use lockstep_types::{BlockRef, DecodeError, Genesis, ReplicaId};
 use lockstep_wal::{Disk, MetadataCorruption, Options, Recovery, TornTail, Wal, WalId};
 
-use super::base::Candidate;
+use super::base::CandidateChain;
 use super::certified::Certified;
 use super::copies::Copies;
 use super::detached::Detached;
@@ -44,7 +43,7 @@ impl<D: Disk> Log<D> {
         Bases { chains, newest, executed }: Bases,
     ) -> Result<(Self, Recovered, PeerRecords), LogError> {
         let id = wal_id(genesis, replica);
-        let found = Found { candidates: chains.into_iter().map(Candidate::new).collect(), ..Found::default() };
+        let found = Found { candidates: chains.into_iter().map(CandidateChain::new).collect(), ..Found::default() };
         let mut replay = Replay { disk: &*disk, genesis, executed, found };
         let opened = Wal::open_with(Arc::clone(&disk), id, options, &mut replay)?;
         let Found { candidates, certified, records, error, unread, damaged_indexes } = replay.found;
@@ -87,8 +86,10 @@ impl<D: Disk> OpenWal<D> {
         certified: Certified,
         records: u64,
     ) -> Result<Self, LogError> {
-        let decode = |metadata: Bytes| BatchMetadata::decode(metadata).map_err(|error| undecodable(records, &error));
-        let (metadata, peer_records) = recovery.metadata.map(decode).transpose()?.unwrap_or_default();
+        let (metadata, peer_records) = match recovery.metadata {
+            Some(encoded) => BatchMetadata::decode(encoded).map_err(|error| undecodable(records, &error))?,
+            None => Default::default(),
+        };
         let files = disk.list().map_err(|source| RecoveryError::Disk { action: "list", file: "block-*", source })?;
         Ok(OpenWal {
             disk,
@@ -111,15 +112,18 @@ impl<D: Disk> OpenWal<D> {
         &self,
         target: Option<&RecoveryTarget>,
     ) -> Result<Option<(BatchMetadata, PeerRecords)>, LogError> {
-        target.map(RecoveryTarget::metadata).transpose().map_err(|error| undecodable(self.records, &error))
+        let Some(target) = target else { return Ok(None) };
+        let saved = target.metadata().map_err(|error| undecodable(self.records, &error))?;
+        Ok(Some(saved))
     }
 
     /// Returns the lowest base from which the blocks reach the end of the log.
-    fn lowest_without_gap(&self, candidates: Vec<Candidate>) -> Result<Candidate, LogError> {
+    fn lowest_without_gap(&self, candidates: Vec<CandidateChain>) -> Result<CandidateChain, LogError> {
         let mut last_gap = None;
         for candidate in candidates {
             let base = candidate.recovered.chain().base();
-            if base == BlockRef::GENESIS && self.first_segment > 1 {
+            let was_compacted = self.first_segment > 1;
+            if base == BlockRef::GENESIS && was_compacted {
                 continue;
             }
             match candidate.missing_block(self.metadata.head) {
@@ -133,51 +137,60 @@ impl<D: Disk> OpenWal<D> {
     /// Builds the log with the `chosen` chain, which must hold `newest`, the block of the newest snapshot.
     pub fn into_log(
         self,
-        chosen: Candidate,
+        chosen: CandidateChain,
         newest: BlockRef,
         target: Option<&RecoveryTarget>,
     ) -> Result<(Log<D>, Recovered, PeerRecords), LogError> {
         let saved = self.saved_metadata(target)?;
         let OpenWal { disk, wal, mut metadata, mut peer_records, mut certified, mut copies, .. } = self;
-        let Candidate { mut recovered, locations, commits, installed } = chosen;
+        let CandidateChain { mut recovered, locations, commits, installed } = chosen;
         if !recovered.committed(newest) {
             return Err(LogError::SnapshotNotInLog { snapshot: newest });
         }
 
         // The hard state from before the damage still binds the replica, so merge it in.
         let mut covered_at_open = true;
-        let mut owed = None;
+        let mut target_watermark = None;
         if let Some((saved, saved_peer_records)) = saved {
             covered_at_open = metadata.covers(saved);
-            if !metadata.watermark().covers(saved.watermark()) && saved_peer_records != PeerRecords::default() {
+            let is_log_behind = !metadata.watermark().covers(saved.watermark());
+            // A target that the round reservation has supplied has no peer records.
+            if is_log_behind && saved_peer_records != PeerRecords::default() {
                 peer_records = saved_peer_records;
             }
             metadata.merge(saved);
-            owed = Some(saved.watermark());
+            target_watermark = Some(saved.watermark());
         }
 
         let base = recovered.chain().base();
         let head_on_chain = metadata.head.is_some_and(|head| recovered.chain().holds(head));
         let is_head_detached = metadata.head.is_some_and(|head| !recovered.accounts_for(head));
-        let base_kind = match base {
-            BlockRef::GENESIS => BaseKind::Genesis,
-            _ if installed || head_on_chain || is_head_detached => BaseKind::Logged,
+        let base_kind = if base == BlockRef::GENESIS {
+            BaseKind::Genesis
+        } else if installed || head_on_chain || is_head_detached {
+            BaseKind::Logged
+        } else {
             // The log ends below this snapshot and every lower base is gone, so later starts must use this base too.
-            _ => {
-                metadata.set_head(base);
-                BaseKind::Unreferenced
-            }
+            metadata.set_head(base);
+            BaseKind::Unreferenced
         };
 
         let tail = target.and_then(|target| target.tail(&*disk));
-        certified.finish_replay(commits, owed, tail).map_err(|error| undecodable(self.records, &error))?;
-        if let Some(owed) = owed.filter(|_| !lockstep_types::planted!("votes-across-damage")) {
-            recovered.set_recovery_target(owed.rank);
+        certified.finish_replay(commits, target_watermark, tail).map_err(|error| undecodable(self.records, &error))?;
+        if let Some(watermark) = target_watermark
+            && !lockstep_types::planted!("votes-across-damage")
+        {
+            recovered.set_recovery_target(watermark.rank);
         }
-        let hard_states = [metadata.timeout.map(HardState::Timeout), metadata.lead.map(HardState::Lead)];
-        for hard_state in hard_states.into_iter().flatten() {
-            recovered.hard_state(hard_state);
+
+        // The records of the hard state may be compacted or damaged, but the metadata repeats it.
+        if let Some(view) = metadata.timeout {
+            recovered.hard_state(HardState::Timeout(view));
         }
+        if let Some(view) = metadata.lead {
+            recovered.hard_state(HardState::Lead(view));
+        }
+
         for id in copies.files().clone() {
             if recovered.chain().holds_hash(id.height, id.hash) {
                 copies.attach(id);

@@ -126,9 +126,12 @@ impl RecoveryTarget {
             return Err(DecodeError::NewerVersion { what: FILE, found, known: FORMAT_VERSION });
         }
         let metadata = reader.bytes("batch metadata")?;
-        let truncation = (reader.u64("segment")?, reader.u64("offset")?);
+        let segment = reader.u64("segment")?;
+        let offset = reader.u64("offset")?;
         reader.finish(FILE)?;
-        Ok(RecoveryTarget { metadata, truncation: (truncation.0 > 0).then_some(truncation) })
+        // Segments are numbered from 1, so zero encodes `None`.
+        let truncation = (segment > 0).then_some((segment, offset));
+        Ok(RecoveryTarget { metadata, truncation })
     }
 
     fn store(&self, disk: &impl Disk) -> Result<(), RecoveryError> {
@@ -136,13 +139,12 @@ impl RecoveryTarget {
         let (segment, offset) = self.truncation.unwrap_or_default();
         out.u16(FORMAT_VERSION).bytes(&self.metadata).u64(segment).u64(offset);
         let bytes = out.finish();
-        let written = match sealed::overwrite(disk, FILE, bytes.clone()) {
-            // Being able to start matters more than the segments that an earlier attempt quarantined.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull && remove_quarantined(disk).unwrap_or(false) => {
-                sealed::overwrite(disk, FILE, bytes)
-            }
-            written => written,
-        };
+        let mut written = sealed::overwrite(disk, FILE, bytes.clone());
+        let is_full = written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull);
+        // Being able to start matters more than the segments that an earlier attempt quarantined.
+        if is_full && remove_quarantined(disk).unwrap_or(false) {
+            written = sealed::overwrite(disk, FILE, bytes);
+        }
         written.map_err(|source| RecoveryError::Disk { action: "write", file: FILE, source })
     }
 
@@ -153,7 +155,9 @@ impl RecoveryTarget {
 
     /// Returns whether the target is the head that the log had, and not only a bound on what it may have held.
     pub(crate) fn names_head(&self) -> bool {
-        self.metadata().is_ok_and(|(saved, _)| saved.head.unwrap_or(BlockRef::GENESIS).rank() == saved.highest)
+        let Ok((saved, _)) = self.metadata() else { return false };
+        let head = saved.head.unwrap_or(BlockRef::GENESIS);
+        head.rank() == saved.highest
     }
 
     /// Loads the ballots that were saved with the target, in the Byzantine model.
@@ -166,8 +170,9 @@ impl RecoveryTarget {
     /// # Errors
     /// Fails on an I/O error.
     pub fn resume_truncation(&self, disk: &impl Disk, id: &WalId) -> Result<(), LogError> {
-        self.truncation
-            .map_or(Ok(()), |(segment, offset)| truncate_at(disk, id, segment, offset).map_err(OpenError::from))?;
+        if let Some((segment, offset)) = self.truncation {
+            truncate_at(disk, id, segment, offset).map_err(OpenError::from)?;
+        }
         Ok(())
     }
 
@@ -245,9 +250,13 @@ pub fn recover_lost_end(
             reservation.to_metadata()
         }
     };
-    if !BatchMetadata::decode(metadata.clone()).is_ok_and(|(metadata, _)| metadata.dispensable) {
+
+    // Only a new view ends this recovery, and the others must be able to elect its leader without this replica.
+    let was_dispensable = BatchMetadata::decode(metadata.clone()).is_ok_and(|(saved, _)| saved.dispensable);
+    if !was_dispensable {
         return Err(error);
     }
+
     remove_ballots(disk)?;
     let target = RecoveryTarget { metadata, truncation: Some(at) };
     target.store(disk)?;

@@ -42,19 +42,21 @@ impl BlockPlaces {
 
     /// Reads the block from the first place that is intact.
     pub(crate) fn read(&self, disk: &impl Disk, log: &WalId) -> Option<BlockCopy> {
-        let from_log = self.records.and_then(|records| read_records(disk, log, records));
-        let from_copy = || self.has_copy.then(|| BlockCopy::load(disk, self.id).ok()).flatten();
-        from_log.or_else(from_copy).filter(|copy| BlockId::of(&copy.block) == self.id)
+        let mut found = self.records.and_then(|records| read_records(disk, log, records));
+        if found.is_none() && self.has_copy {
+            found = BlockCopy::load(disk, self.id).ok();
+        }
+        found.filter(|copy| BlockId::of(&copy.block) == self.id)
     }
 }
 
 fn read_records(disk: &impl Disk, log: &WalId, records: Records) -> Option<BlockCopy> {
-    let block = Block::decode(read_record(disk, log, records.block).ok()?).ok()?;
-    let certificate = match records.commit {
-        Some(location) => Some(read_commit(read_record(disk, log, location).ok()?).ok()?.1),
-        None => None,
-    };
-    Some(BlockCopy { block, certificate })
+    let encoded_block = read_record(disk, log, records.block).ok()?;
+    let block = Block::decode(encoded_block).ok()?;
+    let Some(commit) = records.commit else { return Some(BlockCopy { block, certificate: None }) };
+    let encoded_commit = read_record(disk, log, commit).ok()?;
+    let (_, certificate) = read_commit(encoded_commit).ok()?;
+    Some(BlockCopy { block, certificate: Some(certificate) })
 }
 
 impl<D: Disk> Log<D> {
@@ -154,13 +156,16 @@ impl<D: Disk> Log<D> {
     /// Returns the durable blocks of the chain that depend on a damaged segment, or on a copy.
     pub(crate) fn blocks_to_verify(&self, segment: u64, chain: &Chain, durable: Height) -> Vec<BlockPlaces> {
         let mut blocks = Vec::new();
-        for (index, location) in self.locations.iter().enumerate().take(durable.above(self.base) as usize) {
+        let durable_blocks = durable.above(self.base) as usize;
+        for (index, location) in self.locations.iter().enumerate().take(durable_blocks) {
             let height = self.base.plus(index as u64 + 1);
             let Some(block) = *location else { continue };
             let commit = self.certified.commit_at(index);
             let has_copy = self.copies.at(height).is_some();
             let is_in_segment = block.segment() == segment || commit.is_some_and(|commit| commit.segment() == segment);
-            if let Some(reference) = chain.at(height).filter(|_| is_in_segment || has_copy) {
+            if let Some(reference) = chain.at(height)
+                && (is_in_segment || has_copy)
+            {
                 let id = BlockId { height, hash: reference.hash };
                 blocks.push(BlockPlaces { id, records: Some(Records { block, commit }), has_copy });
             }

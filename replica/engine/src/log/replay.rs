@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use lockstep_types::{Genesis, Height};
 use lockstep_wal::{Disk, RecoveredRecord};
 
-use super::base::Candidate;
+use super::base::CandidateChain;
 use super::certified::Certified;
 use super::{LogError, index};
 use crate::damage::Damage;
@@ -21,7 +21,7 @@ pub(super) struct Replay<'a, D> {
 /// What the records so far amount to.
 #[derive(Default)]
 pub(super) struct Found {
-    pub candidates: Vec<Candidate>,
+    pub candidates: Vec<CandidateChain>,
     pub certified: Certified,
     pub records: u64,
     /// The first record that could not be decoded.
@@ -44,9 +44,17 @@ impl<D: Disk> lockstep_wal::Replay for Replay<'_, D> {
 
     fn skip(&mut self, segment: u64, digest: &[u8; 32]) -> bool {
         let Some(executed) = self.executed else { return false };
-        let read = index::read(self.disk, segment, digest, executed);
-        let Ok(Some(records)) = read.map_err(|damage| self.found.damaged_indexes.push(damage)) else { return false };
-        records.into_iter().for_each(|record| self.record(record));
+        let records = match index::read(self.disk, segment, digest, executed) {
+            Ok(Some(records)) => records,
+            Ok(None) => return false,
+            Err(damage) => {
+                self.found.damaged_indexes.push(damage);
+                return false;
+            }
+        };
+        for record in records {
+            self.record(record);
+        }
         self.found.unread.insert(segment);
         true
     }

@@ -3,8 +3,8 @@
 //! Log recovery needs the replica's latest hard state, which is normally in the metadata of the last batch. If the end
 //! of the log is lost together with that metadata, this bound replaces it. The replica restarts as if it had voted to
 //! leave every reserved round, so it cannot contradict an earlier vote. It also does not vote until it holds a block
-//! from a later round ([`Recovered::set_recovery_target`](lockstep_consensus::Recovered::owes)). The leader of that
-//! round was elected without it, so the leader's chain contains every block that was committed with its
+//! from a later round ([`Recovered::set_recovery_target`](lockstep_consensus::Recovered::set_recovery_target)). The
+//! leader of that round was elected without it, so the leader's chain contains every block that was committed with its
 //! acknowledgement. See `docs/internals/protocol.md#log-recovery`.
 //!
 //! The bound is kept in the file `rounds`, apart from the log. It is raised in steps of 1,024 rounds, a whole step
@@ -46,7 +46,9 @@ pub struct Rounds {
 impl Rounds {
     /// Returns a reservation that covers `round` with at least one step to spare.
     fn for_round(round: u64, dispensable: bool) -> Self {
-        Rounds { upto: (round / STEP).saturating_add(2).saturating_mul(STEP), dispensable }
+        // One step reaches the next multiple above `round`, and the other is the spare one.
+        let steps = (round / STEP).saturating_add(2);
+        Rounds { upto: steps.saturating_mul(STEP), dispensable }
     }
 
     /// Loads the reservation. Returns `None` if the file is missing or corrupt; a successful start rewrites it.
@@ -126,7 +128,9 @@ impl RoundReserver {
     pub(super) fn allows(&self, dispensable: bool) -> bool {
         let may_be_dispensable =
             self.stored.dispensable || self.write_failed || self.pending.is_some_and(|pending| pending.dispensable);
-        self.round <= self.stored.upto && (dispensable || !may_be_dispensable)
+        let covers_round = self.round <= self.stored.upto;
+        let contradicts_batch = may_be_dispensable && !dispensable;
+        covers_round && !contradicts_batch
     }
 
     /// Returns the reservation to store at startup, and treats it as durable.

@@ -99,6 +99,7 @@ impl TailScan {
 impl Tail {
     fn add(&mut self, kind: u8, payload: Bytes) {
         if matches!(kind, COMMIT | BASE) {
+            // This record decides a new height, so the records up to the previous decision are outdated.
             self.records.drain(..self.decided);
             self.head = read_reference(&mut Reader::new(payload.clone())).ok();
             self.decided = self.records.len() + 1;
@@ -129,12 +130,20 @@ impl Tail {
     }
 
     fn decode(bytes: Vec<u8>, metadata: &Bytes) -> Option<Tail> {
-        let (mut reader, mut tail) = (Reader::new(Bytes::from(bytes)), Tail::default());
-        if reader.u8("version") != Ok(VERSION) || reader.bytes("batch metadata").as_ref() != Ok(metadata) {
+        let mut reader = Reader::new(Bytes::from(bytes));
+        if reader.u8("version").ok()? != VERSION {
             return None;
         }
+        let saved_for = reader.bytes("batch metadata").ok()?;
+        if saved_for != *metadata {
+            return None;
+        }
+
+        let mut tail = Tail::default();
         for _ in 0..reader.u32("number of records").ok()? {
-            tail.add(reader.u8("record kind").ok()?, reader.bytes("record").ok()?);
+            let kind = reader.u8("record kind").ok()?;
+            let payload = reader.bytes("record").ok()?;
+            tail.add(kind, payload);
         }
         Some(tail)
     }
