@@ -67,12 +67,11 @@ impl CopyCheck {
     /// Records a peer's vote and its highest block from its gossip, which starts with its record of itself. A peer
     /// whose log is damaged reports a lower head than it has acknowledged.
     pub fn on_gossip(&mut self, from: Slot, records: &[(ReplicaId, PeerRecord)]) {
-        if let Some((_, own_record)) = records.first() {
-            let highest = self.votes.entry(from).or_default();
-            *highest = own_record.observed.voted.max(*highest);
-            let written = self.written.entry(from).or_default();
-            *written = own_record.observed.rank.max(*written);
-        }
+        let Some((_, own_record)) = records.first() else { return };
+        let voted = self.votes.entry(from).or_default();
+        *voted = own_record.observed.voted.max(*voted);
+        let written = self.written.entry(from).or_default();
+        *written = own_record.observed.rank.max(*written);
     }
 
     /// Removes the messages by which this replica would count toward a quorum. Consensus itself casts no vote.
@@ -82,12 +81,12 @@ impl CopyCheck {
         effects.send_after.retain(|(_, envelope)| !counts(&envelope.message));
     }
 
-    /// Returns the other voters whose heads or votes are unknown. One that was `rolled_back` will never answer.
+    /// Returns the other voters whose heads or votes are unknown, except for those that were `rolled_back`.
     pub fn unheard(&self, rolled_back: &BTreeSet<Slot>, consensus: &impl ConsensusView) -> BTreeSet<Slot> {
         let is_heard = |peer: &Slot| self.heads.contains_key(peer) && self.votes.contains_key(peer);
-        let mut voters = consensus.peers();
-        voters.retain(|peer| consensus.is_voter(*peer) && !is_heard(peer) && !rolled_back.contains(peer));
-        voters
+        let mut unheard = consensus.peers();
+        unheard.retain(|peer| must_answer(*peer, rolled_back, consensus) && !is_heard(peer));
+        unheard
     }
 
     /// Returns `None` while the disk may lack a block that the original has helped to commit. After that, returns a
@@ -99,17 +98,27 @@ impl CopyCheck {
         consensus: &impl ConsensusView,
     ) -> Option<View> {
         let durable = consensus.durable_height();
-        if read_index.is_some_and(|index| index <= durable.min(consensus.committed().height)) {
+        let has_reached_read_index = read_index.is_some_and(|index| index <= durable.min(consensus.committed().height));
+        if has_reached_read_index {
             return Some(consensus.view());
         }
+
         if !self.unheard(rolled_back, consensus).is_empty() && !planted!("copy-asks-too-few") {
             return None;
         }
         let own_head = consensus.chain().at(durable)?.rank();
-        // A removed member is in no quorum, and may report a rank that no block will ever reach.
-        let counts = |peer: &Slot| consensus.is_voter(*peer) && !rolled_back.contains(peer);
-        let mut heads = self.heads.iter().chain(&self.written).filter(|(peer, _)| counts(peer));
+        for (peer, reported) in self.heads.iter().chain(&self.written) {
+            if must_answer(*peer, rolled_back, consensus) && *reported > own_head {
+                return None;
+            }
+        }
         let highest_vote = self.votes.values().copied().max().unwrap_or_default();
-        heads.all(|(_, head)| *head <= own_head).then_some(highest_vote)
+        Some(highest_vote)
     }
+}
+
+/// Returns whether the check depends on a peer's report. A removed member is in no quorum, and may report a rank that
+/// no block will ever reach. A voter that was `rolled_back` will never answer.
+fn must_answer(peer: Slot, rolled_back: &BTreeSet<Slot>, consensus: &impl ConsensusView) -> bool {
+    consensus.is_voter(peer) && !rolled_back.contains(&peer)
 }

@@ -110,8 +110,10 @@ impl RollbackDetector {
         if admitted.is_ok() {
             self.admitted.insert(replica, report);
             self.refused.remove(&replica);
-        } else if members(consensus).any(|(_, member)| member == replica) {
-            let was_refused = self.refused.insert(replica, report.id()) == Some(report.id());
+        } else if is_member(replica, consensus) {
+            let previously_refused = self.refused.insert(replica, report.id());
+            let was_refused = previously_refused == Some(report.id());
+            // A rolled-back process presents its report on every connection. Only the first one adds to the doubt.
             if !was_rejected && !was_refused {
                 self.add_doubt(report.at_boot.rank, consensus);
             }
@@ -139,7 +141,7 @@ impl RollbackDetector {
             if replica == self.me {
                 let own = PeerRecord::new(self.own_report, own_watermark);
                 self.own_rollback = self.own_rollback.or(own.rollback_shown_by(&record));
-            } else if members(consensus).any(|(_, member)| member == replica) {
+            } else if is_member(replica, consensus) {
                 self.merge_gossip(replica, record, consensus);
             }
         }
@@ -157,14 +159,17 @@ impl RollbackDetector {
         // A record names only the id of a rejected boot, so what that boot had may be unknown.
         let mut reports = before.into_iter().chain([record]).map(|record| record.report);
         let report = reports.find(|report| Some(report.id()) == rejected);
-        self.add_doubt(report.map(|report| report.at_boot.rank).unwrap_or_default(), consensus);
+        let still_held = report.map(|report| report.at_boot.rank).unwrap_or_default();
+        self.add_doubt(still_held, consensus);
     }
 
     /// Records that a member has lost what it had acknowledged `above` this rank.
     fn add_doubt(&mut self, above: Rank, consensus: &CrashConsensus) {
         // No election can replace the blocks of an earlier doubt once they are committed.
-        let earlier = self.doubt.filter(|earlier| earlier.upto > consensus.committed().rank());
-        let above = earlier.map_or(above, |earlier| earlier.above.min(above));
+        let above = match self.doubt {
+            Some(earlier) if earlier.upto > consensus.committed().rank() => earlier.above.min(above),
+            _ => above,
+        };
         self.doubt = Some(Doubt { above, upto: consensus.chain().head().rank() });
     }
 
@@ -179,7 +184,7 @@ impl RollbackDetector {
             return None;
         }
         self.gossip_at = now.plus(GOSSIP_INTERVAL);
-        self.records.retain(|replica| members(consensus).any(|(_, member)| member == replica));
+        self.records.retain(|replica| is_member(replica, consensus));
 
         // A replica on a copied directory relies on the sender's own record being the first.
         let own = (self.me, PeerRecord::new(self.own_report, durable));
@@ -187,8 +192,10 @@ impl RollbackDetector {
         if records == self.last_gossip && now < self.last_gossip_at.plus(GOSSIP_REPEAT) {
             return None;
         }
-        (self.last_gossip, self.last_gossip_at) = (records.clone(), now);
-        Some(Gossip { recipients: other_members(consensus).map(|(slot, _)| slot).collect(), records })
+        self.last_gossip = records.clone();
+        self.last_gossip_at = now;
+        let recipients = other_members(consensus).map(|(slot, _)| slot).collect();
+        Some(Gossip { recipients, records })
     }
 
     /// Makes the next poll gossip, even if the records are unchanged.
@@ -202,11 +209,16 @@ impl RollbackDetector {
         for (slot, replica) in other_members(consensus).filter(|(slot, _)| !self.distrusted.contains(slot)) {
             // The observation belongs to the admitted boot. The record may still name an earlier one if gossip is late.
             let Some(&report) = self.admitted.get(&replica) else { continue };
-            let block = consensus.acknowledged(slot, now).and_then(|(height, _)| consensus.chain().at(height));
-            let acknowledged =
-                Watermark { rank: block.map(|block| block.rank()).unwrap_or_default(), ..Watermark::default() };
-            let vote = consensus.last_vote(slot).map(|(view, block)| Watermark { rank: block.rank(), voted: view });
-            self.records.merge(replica, PeerRecord::new(report, acknowledged.max(vote.unwrap_or_default())));
+            let mut observed = Watermark::default();
+            if let Some((height, _)) = consensus.acknowledged(slot, now)
+                && let Some(block) = consensus.chain().at(height)
+            {
+                observed.rank = block.rank();
+            }
+            if let Some((view, block)) = consensus.last_vote(slot) {
+                observed = observed.max(Watermark { rank: block.rank(), voted: view });
+            }
+            self.records.merge(replica, PeerRecord::new(report, observed));
         }
     }
 
@@ -229,6 +241,10 @@ impl RollbackDetector {
 fn members(consensus: &CrashConsensus) -> impl Iterator<Item = (Slot, ReplicaId)> {
     let (newest, committed) = (consensus.config(), consensus.membership().configuration);
     newest.members().chain(committed.members().filter(|(slot, _)| newest.member(*slot).is_none()))
+}
+
+fn is_member(replica: ReplicaId, consensus: &CrashConsensus) -> bool {
+    members(consensus).any(|(_, member)| member == replica)
 }
 
 fn other_members(consensus: &CrashConsensus) -> impl Iterator<Item = (Slot, ReplicaId)> {

@@ -12,6 +12,14 @@
 //! 3. A boot report that falls short of the record reveals a rollback ([`Rollback`]). The peers ignore that process
 //!    from then on, and it retires its identity as soon as it learns of this.
 //!
+//! For example, a replica's volume is restored from a copy that was made at block 40:
+//!
+//! ```text
+//!                 boot report           a peer's record afterwards
+//! first start     boot 1, empty log     boot 1, observed up to block 90
+//! after restore   boot 2, block 40      boot 1, observed up to block 90, boot 2 rejected
+//! ```
+//!
 //! The records are stored in the metadata of every log batch, so they need no writes of their own.
 //!
 //! This is detection and not prevention, and it has two gaps. An observation is lost if the only observer fails within
@@ -143,7 +151,8 @@ impl PeerRecord {
     /// Merges two records of the same replica. The observed watermark never decreases, except for observations of a
     /// boot that the other record has already rejected.
     fn merge(self, other: PeerRecord) -> PeerRecord {
-        let (observed, rejected) = (self.observed.max(other.observed), self.rejected.max(other.rejected));
+        let observed = self.observed.max(other.observed);
+        let rejected = self.rejected.max(other.rejected);
         let with_report = |report| PeerRecord { report, observed, rejected };
         // The original once held what the copy started with. What the copy did afterwards does not bind the original.
         let without_copy = |original: PeerRecord, copy: PeerRecord| PeerRecord {
@@ -158,6 +167,7 @@ impl PeerRecord {
             (false, false) => {}
         }
 
+        // The records name different boots, and neither knows the other to be a copy.
         let (older, newer) = if other.report.id() < self.report.id() { (other, self) } else { (self, other) };
         let (original, copy) = if older.report.boot == newer.report.boot {
             // The copy is the one that lacks what was observed of the other. If neither does, the lower nonce wins, so
@@ -173,6 +183,7 @@ impl PeerRecord {
             // This is an ordinary restart.
             return with_report(newer.report);
         } else if older.observed.covers(newer.observed) {
+            // The newer boot started with less than the older one had, and has done nothing that the older one lacks.
             (older, newer)
         } else {
             return self.reject_both(other);
@@ -210,9 +221,10 @@ impl RollbackStatus {
     /// Describes why a replica on a copied directory waits, in words that follow its name.
     pub fn describe_copy(&self) -> Option<String> {
         let unheard: Vec<String> = self.copy_awaits.as_ref()?.iter().map(Slot::to_string).collect();
-        let until = match unheard.is_empty() {
-            true => "it has fetched the blocks of the other voters".to_owned(),
-            false => format!("it has heard from {}, or the others have a leader without it", unheard.join(", ")),
+        let until = if unheard.is_empty() {
+            "it has fetched the blocks of the other voters".to_owned()
+        } else {
+            format!("it has heard from {}, or the others have a leader without it", unheard.join(", "))
         };
         Some(format!(
             "its data directory is a copy that may lack acknowledged writes, so it does not vote until {until}"

@@ -107,7 +107,8 @@ impl PeerRecords {
                 at_boot: decode_watermark(reader)?,
             };
             let mut record = PeerRecord::new(report, decode_watermark(reader)?);
-            let (boot, nonce) = (reader.u64("rejected boot count")?, reader.u64("rejected nonce")?);
+            let boot = reader.u64("rejected boot count")?;
+            let nonce = reader.u64("rejected nonce")?;
             record.rejected = (boot > 0).then_some((boot, nonce));
             records.insert(replica, record);
         }
@@ -123,6 +124,8 @@ pub(crate) fn encode_watermark(out: &mut Writer, watermark: Watermark) {
 
 /// Decodes a watermark.
 pub(crate) fn decode_watermark(reader: &mut Reader) -> Result<Watermark, DecodeError> {
-    let rank = (reader.view("watermark view")?, reader.height("watermark height")?);
-    Ok(Watermark { rank, voted: reader.view("watermark vote")? })
+    let view = reader.view("watermark view")?;
+    let height = reader.height("watermark height")?;
+    let voted = reader.view("watermark vote")?;
+    Ok(Watermark { rank: (view, height), voted })
 }

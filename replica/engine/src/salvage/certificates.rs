@@ -28,6 +28,7 @@ pub(super) fn verify<D: Disk>(
 
     let noted = log.take_notes();
     let mut changes: Vec<Decision> = noted.epoch_changes().map(Decision::of_change).collect();
+    // The configuration that is in force at the base has no block in the log.
     for (height, _) in chain.configurations_above(base).filter(|(height, _)| *height > base) {
         changes.push(Decision::read(log, height, lent)?);
     }

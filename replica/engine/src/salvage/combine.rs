@@ -38,8 +38,13 @@ impl<D: Disk> ChunkSources<D> {
 
     /// Returns the directory for each chunk of a snapshot that has them all.
     pub fn of(&self, manifest: &Manifest) -> BTreeMap<Digest, Arc<D>> {
-        let source = |digest: Digest| Some((digest, self.0.get(&digest)?.clone()?));
-        manifest.chunks.iter().filter_map(|chunk| source(chunk.digest)).collect()
+        let mut sources = BTreeMap::new();
+        for chunk in &manifest.chunks {
+            if let Some(Some(disk)) = self.0.get(&chunk.digest) {
+                sources.insert(chunk.digest, Arc::clone(disk));
+            }
+        }
+        sources
     }
 }
 
@@ -92,6 +97,7 @@ fn manifests_for<D: Disk>(volume: &Volume<D>, others: &[&Volume<D>], head: Block
             }
         }
     }
+    // The volume's own manifests come last, so that they replace those of the same height.
     for manifest in volume.manifests.iter().filter(|manifest| is_trusted(volume, manifest)) {
         by_height.insert(manifest.block.height, manifest);
     }

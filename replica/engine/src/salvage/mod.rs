@@ -36,7 +36,9 @@ pub struct SalvageError(String);
 impl SalvageError {
     /// Keeps only the cause of an error. The rest advises how to restart a replica, often by deleting its data.
     fn of(error: impl ToString) -> Self {
-        SalvageError(error.to_string().split(';').next().unwrap_or_default().to_owned())
+        let message = error.to_string();
+        let cause = message.split(';').next().unwrap_or_default();
+        SalvageError(cause.to_owned())
     }
 }
 
@@ -114,11 +116,16 @@ impl<D: Disk> Salvage<D> {
             let (before, rest) = volumes.split_at_mut(index);
             let (volume, after) = rest.split_first_mut().expect("the index is below the length");
             let others: Vec<&Volume<D>> = before.iter().chain(after.iter()).flatten().collect();
-            let volume = volume.as_mut().map_err(|error| error.clone());
-            all_combined.push(volume.and_then(|volume| combine(volume, &others, &mut chunks)));
+            let combined = match volume {
+                Ok(volume) => combine(volume, &others, &mut chunks),
+                Err(error) => Err(error.clone()),
+            };
+            all_combined.push(combined);
         }
-        let finish = |(volume, combined): (Result<_, _>, Result<_, _>)| Self::finish(volume?, combined?, &chunks);
-        volumes.into_iter().zip(all_combined).map(finish).collect()
+
+        // Finishing consumes a volume, so it waits until all have taken what they need from each other.
+        let pairs = volumes.into_iter().zip(all_combined);
+        pairs.map(|(volume, combined)| Self::finish(volume?, combined?, &chunks)).collect()
     }
 
     /// Chooses the snapshot to start from, and finds the caveats.
@@ -130,20 +137,23 @@ impl<D: Disk> Salvage<D> {
         if had_lost_end || (target.is_some() && !linked.is_complete()) {
             caveats.push(Caveat::RecoveringLog);
         }
-        let mut loss = lost_end.or_else(|| {
-            let missing = log.missing_block(&linked)?;
+        let mut loss = lost_end;
+        if loss.is_none()
+            && let Some(missing) = log.missing_block(&linked)
+        {
             let head = linked.former_head();
-            Some(SalvageError(format!(
-                "it had {head} blocks, but no given volume has an intact copy of block {missing}"
-            )))
-        });
+            let reason = format!("it had {head} blocks, but no given volume has an intact copy of block {missing}");
+            loss = Some(SalvageError(reason));
+        }
 
         let mut start = usable.iter().rfind(|manifest| linked.holds(manifest.block)).cloned();
         let start_block = start.as_ref().map_or(BlockRef::GENESIS, |manifest| manifest.block);
         let (log, recovered, _) = log.finish(linked, start_block, None).map_err(SalvageError::of)?;
         let mut chain = recovered.chain().clone();
         let mut log = Some(log);
-        if let Some(newest) = usable.last().filter(|newest| newest.block.rank() > chain.head().rank()) {
+        if let Some(newest) = usable.last()
+            && newest.block.rank() > chain.head().rank()
+        {
             // The replica stopped while it installed this snapshot.
             loss.get_or_insert(SalvageError::of("its log does not continue a usable state"));
             chain = Chain::above(newest.block, newest.log_time, newest.configuration.clone());
@@ -162,11 +172,14 @@ impl<D: Disk> Salvage<D> {
             None => {}
         }
 
-        let (is_byzantine, mut history) = (genesis.fault_model == FaultModel::Byzantine, History::new(&genesis));
+        let is_byzantine = genesis.fault_model == FaultModel::Byzantine;
+        let mut history = History::new(&genesis);
         if is_byzantine && let Some(log) = &mut log {
             history = certificates::verify(&genesis, log, &chain, &lent_certificates)?;
-            // Certificates cover the blocks, but no snapshot.
-            start = start.filter(|_| chain.base() != BlockRef::GENESIS);
+            // Certificates cover the blocks, but no snapshot. A complete log is therefore replayed from the genesis.
+            if chain.base() == BlockRef::GENESIS {
+                start = None;
+            }
         }
         let snapshots = manifests.iter().map(Manifest::reference).collect();
         let has_proven_members = !is_byzantine || history.configuration(chain.newest().epoch()) == Some(chain.newest());
@@ -229,21 +242,26 @@ impl<D: Disk> Salvage<D> {
                 loading.advance_with(&*self.disk, usize::MAX, read).map_err(SalvageError::of)?;
                 loading.finish(&*self.disk).map_err(SalvageError::of)?
             }
-            None => scratch.into_iter().fold(spec.initial_state(), Executor::with_scratch),
+            None => match scratch {
+                Some(scratch) => spec.initial_state().with_scratch(scratch),
+                None => spec.initial_state(),
+            },
         };
+        let Some(log) = &self.log else { return Ok(state) };
+
         let mut parent = self.start.as_ref().map_or(BlockRef::GENESIS, |manifest| manifest.block).hash;
-        while let Some(log) = self.log.as_ref().filter(|_| state.applied() < self.head().height) {
+        while state.applied() < self.head().height {
             let height = state.applied().next();
             let block = log.block(height).map_err(SalvageError::of)?;
             if block.header().parent != parent || !self.chain.holds(block.reference()) {
                 return Err(SalvageError(format!("block {height} does not continue the log")));
             }
-            parent = block.hash();
             let commands = block::decode_body(&**block.body()).map_err(SalvageError::of)?;
-            state.try_apply(block.header(), parent, &commands).map_err(|error| SalvageError(error.0))?;
+            state.try_apply(block.header(), block.hash(), &commands).map_err(|error| SalvageError(error.0))?;
             if self.fence.is_some_and(|fence| fence.block == height && fence.digest != state.digest()) {
                 return Err(SalvageError(format!("its state after block {height} differs from that of the quorum")));
             }
+            parent = block.hash();
         }
         Ok(state)
     }

@@ -45,17 +45,26 @@ impl<D: Disk> Volume<D> {
         let target = RecoveryTarget::load(&*disk);
 
         let mut caveats = Vec::new();
-        caveats.extend(identity.retired.map(|_| Caveat::Retired));
-        caveats.extend((origin::is_copy(&*disk) == Ok(true)).then_some(Caveat::Copied));
-        caveats.extend(target.is_err().then_some(Caveat::RecoveringLog));
-        caveats.extend(fence.map(|fence| Caveat::Fenced(fence.block)));
+        if identity.retired.is_some() {
+            caveats.push(Caveat::Retired);
+        }
+        if origin::is_copy(&*disk) == Ok(true) {
+            caveats.push(Caveat::Copied);
+        }
+        if target.is_err() {
+            caveats.push(Caveat::RecoveringLog);
+        }
+        if let Some(fence) = fence {
+            caveats.push(Caveat::Fenced(fence.block));
+        }
 
         let manifests = read_all_manifests(&*disk, genesis.service).map_err(SalvageError::of)?;
         let agreed = agreed::load(&*disk).unwrap_or_default();
         let target = target.ok().flatten();
         let (mut log, mut lost_end) = open_log(&disk, &genesis, identity.replica).map_err(SalvageError::of)?;
         let former_head = log.goal(target.as_ref()).map_err(SalvageError::of)?;
-        if former_head > log.goal(None).map_err(SalvageError::of)?
+        let recorded_head = log.goal(None).map_err(SalvageError::of)?;
+        if former_head > recorded_head
             && let Some(former) =
                 open_former_log(&disk, &genesis, identity.replica, former_head).map_err(SalvageError::of)?
         {
@@ -84,19 +93,20 @@ fn open_log<D: Disk>(
     replica: ReplicaId,
 ) -> Result<(DamagedLog<D>, Option<SalvageError>), LogError> {
     let id = wal_id(genesis, replica);
-    let mut lost_end = (!log_exists(&**disk, &id)?).then(|| SalvageError::of("its log is gone"));
+    let mut lost_end = if log_exists(&**disk, &id)? { None } else { Some(SalvageError::of("its log is gone")) };
     let mut truncated_at = None;
     loop {
-        let (error, at) = match DamagedLog::open(Arc::clone(disk), genesis, replica, Default::default()) {
-            Err(LogError::Wal(error @ OpenError::Corrupt { segment, offset, .. })) => (error, (segment, offset)),
+        let (error, segment, offset) = match DamagedLog::open(Arc::clone(disk), genesis, replica, Default::default()) {
+            Err(LogError::Wal(error @ OpenError::Corrupt { segment, offset, .. })) => (error, segment, offset),
             opened => return Ok((opened?, lost_end)),
         };
-        if truncated_at.is_some_and(|before| at >= before) {
+        // Each truncation must cut off more than the last one, or the loop would not end.
+        if truncated_at.is_some_and(|before| (segment, offset) >= before) {
             return Err(error.into());
         }
-        truncated_at = Some(at);
+        truncated_at = Some((segment, offset));
         lost_end.get_or_insert(SalvageError::of(error));
-        truncate_at(&**disk, &id, at.0, at.1).map_err(OpenError::from)?;
+        truncate_at(&**disk, &id, segment, offset).map_err(OpenError::from)?;
     }
 }
 
@@ -113,6 +123,7 @@ fn open_former_log<D: Disk>(
     let opened = DamagedLog::open(Arc::clone(disk), genesis, replica, Default::default());
     let former = opened.ok().filter(|log| log.goal(None).is_ok_and(|found| found == head));
     if former.is_none() {
+        // Put the current segments back.
         exchange_quarantined(&**disk, first)?;
     }
     Ok(former)

@@ -159,13 +159,15 @@ impl LostBlocks {
         let loses_quorum_block = self.on_quorum.is_some_and(|(view, height)| {
             snapshot.height <= height && chain.at(height).is_some_and(|block| block.view == view)
         });
-        let mut heights = (chain.base().height.next().get()..=head.height.get()).map(Height::new);
-        let is_in_doubt = |height: &Height| {
-            let is_covered = doubt.zip(chain.at(*height)).is_some_and(|(doubt, block)| doubt.covers(block.rank()));
-            is_covered || (loses_quorum_block && *height > consensus.committed().height)
-        };
-        if let Some(first) = heights.find(is_in_doubt) {
-            self.keep(read_blocks(first..=head.height, log));
+        for height in (chain.base().height.next().get()..=head.height.get()).map(Height::new) {
+            let is_in_doubt = match (doubt, chain.at(height)) {
+                (Some(doubt), Some(block)) => doubt.covers(block.rank()),
+                _ => false,
+            };
+            if is_in_doubt || (loses_quorum_block && height > consensus.committed().height) {
+                self.keep(read_blocks(height..=head.height, log));
+                return;
+            }
         }
     }
 
@@ -180,8 +182,14 @@ impl LostBlocks {
                 if *view < current || view.round > current.round.saturating_add(ROUNDS_AHEAD) {
                     return false;
                 }
-                let differs = || consensus.chain().at(committed.height).is_some_and(|block| block != *committed);
-                committed.height <= own.height && (committed.view > own.view || differs())
+                if committed.height > own.height {
+                    return false;
+                }
+                // Views never decrease along a chain, so this one has no later view at or below its committed block.
+                if committed.view > own.view {
+                    return true;
+                }
+                consensus.chain().at(committed.height).is_some_and(|block| block != *committed)
             }
             Message::Fetched { after, blocks: Err(FetchRefusal::Diverged), committed }
                 if *after == own.height && committed.height >= own.height =>
@@ -210,8 +218,11 @@ impl LostBlocks {
                 self.replaced = Some((blocks, until));
             }
         }
+
+        // Existing files are work too, because the job notices when an administrator has deleted one.
         let has_work = !self.unwritten.is_empty() || !self.files.is_empty();
-        if has_work && self.job_writes.is_none() && (self.holds_log() || now >= self.next_job_at) {
+        let is_due = self.holds_log() || now >= self.next_job_at;
+        if has_work && is_due && self.job_writes.is_none() {
             let file = self.unwritten.front().cloned();
             self.job_writes = Some(file.is_some());
             out.start_job(Job::UpdateLostBlocks(file));
@@ -237,12 +248,15 @@ impl LostBlocks {
             || planted!("every-replacement-reported")
     }
 
+    /// Queues the blocks for writing, in files of about [`FILE_BYTES`].
     fn keep(&mut self, blocks: Vec<Block>) {
         let mut rest = blocks.into_iter().peekable();
         while rest.peek().is_some() {
             let mut bytes = 0;
             let mut part = Vec::new();
-            while let Some(block) = rest.next_if(|_| bytes < FILE_BYTES) {
+            while bytes < FILE_BYTES
+                && let Some(block) = rest.next()
+            {
                 bytes += block.body().len();
                 part.push(block);
             }
@@ -279,15 +293,17 @@ fn highest_on_quorum(own: Watermark, records: &PeerRecords, consensus: &impl Con
     if own.voted > head.view && head.view.leader != me {
         return None;
     }
+
+    // Find how far each member has followed the head's view without voting for a later one.
     let mut heights: Vec<(Slot, Height)> = vec![(me, head.height)];
     for (slot, replica) in consensus.config().members().filter(|(slot, _)| *slot != me) {
-        if let Some(Watermark { rank: (view, height), voted }) = records.get(replica).map(|record| record.observed)
-            && view == head.view
-            && voted <= view
-        {
+        let Some(record) = records.get(replica) else { continue };
+        let Watermark { rank: (view, height), voted } = record.observed;
+        if view == head.view && voted <= view {
             heights.push((slot, height.min(head.height)));
         }
     }
+
     let is_on_quorum = |least: &Height| {
         let holders = heights.iter().filter(|(_, height)| height >= least).map(|(slot, _)| *slot);
         consensus.is_quorum(&holders.collect())
