@@ -37,15 +37,17 @@ pub(crate) fn stand_in_mark(height: Height) -> String {
 /// The file is missing or damaged.
 pub fn load(disk: &impl Disk) -> Result<BTreeSet<String>, Damage> {
     let bytes = sealed::read(disk, FILE)?;
-    let lines = String::from_utf8_lossy(bytes.strip_prefix(&FORMAT_VERSION.to_le_bytes()).unwrap_or_default());
-    Ok(lines.trim_end_matches('\0').lines().map(str::to_owned).collect())
+    let Some(padded) = bytes.strip_prefix(&FORMAT_VERSION.to_le_bytes()) else { return Ok(BTreeSet::new()) };
+    let text = String::from_utf8_lossy(padded);
+    Ok(text.trim_end_matches('\0').lines().map(str::to_owned).collect())
 }
 
 fn store(disk: &impl Disk, manifests: &BTreeSet<String>) -> io::Result<()> {
     let mut bytes = FORMAT_VERSION.to_le_bytes().to_vec();
     for name in manifests {
         if bytes.len() + name.len() < BYTES {
-            bytes.extend(name.bytes().chain([b'\n']));
+            bytes.extend_from_slice(name.as_bytes());
+            bytes.push(b'\n');
         }
     }
     bytes.resize(BYTES, 0);
@@ -73,6 +75,10 @@ pub(crate) fn keep_only(disk: &impl Disk, manifests: &BTreeSet<String>, will_rem
     if !will_remove && load(disk).is_ok_and(|listed| listed == *manifests) {
         return Ok(());
     }
-    // If the disk is too full even for this write, the inventory is removed so that the sweep can free space.
-    store(disk, manifests).or_else(|_| if will_remove { sealed::remove(disk, FILE) } else { Ok(()) })
+    let stored = store(disk, manifests);
+    if stored.is_err() && will_remove {
+        // If the disk is too full even for this write, the inventory is removed so that the sweep can free space.
+        return sealed::remove(disk, FILE);
+    }
+    Ok(())
 }

@@ -57,9 +57,10 @@ impl Loading {
         count: usize,
         read: impl Fn(Digest) -> Result<Bytes, SnapshotError> + Sync,
     ) -> Result<(), SnapshotError> {
-        let chunks = &self.manifest.chunks[self.loaded..];
+        let remaining = &self.manifest.chunks[self.loaded..];
+        let next_chunks = &remaining[..count.min(remaining.len())];
         let read = |chunk: &Chunk| read(chunk.digest);
-        read_ahead(disk, &chunks[..count.min(chunks.len())], read, |bytes| {
+        read_ahead(disk, next_chunks, read, |bytes| {
             self.restoring.chunk(bytes?).map_err(|error| restore_error(&self.manifest, error))?;
             self.loaded += 1;
             Ok(())
@@ -70,7 +71,8 @@ impl Loading {
     pub(crate) fn finish(mut self, disk: &impl Disk) -> Result<Executor, SnapshotError> {
         self.advance(disk, usize::MAX)?;
         let Loading { manifest, restoring, .. } = self;
-        let executor = try_reading(|| restoring.finish())?.map_err(|error| restore_error(&manifest, error))?;
+        let restored = try_reading(|| restoring.finish())?;
+        let executor = restored.map_err(|error| restore_error(&manifest, error))?;
         if executor.applied() != manifest.block.height || executor.digest() != manifest.digest {
             return Err(SnapshotError::StateMismatch { snapshot: manifest.reference() });
         }

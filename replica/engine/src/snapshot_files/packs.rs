@@ -21,7 +21,9 @@ pub fn file_name(file: FileId) -> String {
 
 /// Returns the number of the pack that has this file name.
 pub fn pack_number(file: &str) -> Option<u64> {
-    file.strip_prefix(PACK_PREFIX)?.parse().ok().filter(|number| file_name(FileId::Pack(*number)) == file)
+    let number = file.strip_prefix(PACK_PREFIX)?.parse().ok()?;
+    // Parsing also accepts other spellings of the number.
+    (file_name(FileId::Pack(number)) == file).then_some(number)
 }
 
 /// Returns the volume of a data directory with these files, and its packs. New ones leave `reserve` bytes free.
@@ -32,17 +34,20 @@ pub(crate) fn open(
     reserve: u64,
 ) -> (Arc<Volume>, Vec<u64>) {
     let packs: Vec<u64> = files.iter().filter_map(|file| pack_number(file)).collect();
-    let first = packs.iter().max().map_or(0, |last| last + 1);
-    (Volume::new(Box::new(DataFiles { disk: Arc::downgrade(disk), reserve }), sizes, first), packs)
+    let next_number = packs.iter().max().map_or(0, |last| last + 1);
+    let data_files = DataFiles { disk: Arc::downgrade(disk), reserve };
+    let volume = Volume::new(Box::new(data_files), sizes, next_number);
+    (volume, packs)
 }
 
 /// Removes packs. One whose write has failed may not exist.
 pub(crate) fn remove(disk: &impl Disk, packs: &[u64]) -> io::Result<()> {
     let files: Vec<String> = packs.iter().map(|pack| file_name(FileId::Pack(*pack))).collect();
-    disk.remove_all(&files).or_else(|_| {
-        let left: Vec<String> = disk.list()?.into_iter().filter(|file| files.contains(file)).collect();
-        disk.remove_all(&left)
-    })
+    if disk.remove_all(&files).is_ok() {
+        return Ok(());
+    }
+    let left: Vec<String> = disk.list()?.into_iter().filter(|file| files.contains(file)).collect();
+    disk.remove_all(&left)
 }
 
 struct DataFiles<D> {

@@ -43,8 +43,12 @@ impl Announcements {
         for snapshot in snapshots.iter().filter(|snapshot| snapshot.block.height >= log_base) {
             self.history.entry(*snapshot).or_default().insert(from);
         }
+
+        // The peer counts only for its newest snapshots, which bounds the history.
         let supported = self.history.values_mut().rev().filter(|supporters| supporters.contains(&from));
-        supported.skip(HISTORY_MAX).for_each(|supporters| _ = supporters.remove(&from));
+        for supporters in supported.skip(HISTORY_MAX) {
+            supporters.remove(&from);
+        }
         self.history.retain(|_, supporters| !supporters.is_empty());
         self.latest.insert(from, snapshots);
     }
@@ -71,19 +75,23 @@ impl Announcements {
 
     /// Assumes that no peer has the snapshot until one announces it again.
     pub fn clear_holders(&mut self, snapshot: SnapshotRef) {
-        self.latest.values_mut().for_each(|snapshots| snapshots.retain(|other| *other != snapshot));
+        for snapshots in self.latest.values_mut() {
+            snapshots.retain(|other| *other != snapshot);
+        }
     }
 
     /// If a quorum of peers holds one and the same different snapshot for the block of `local`, returns one of them.
     pub fn quorum_against(&self, local: SnapshotRef, consensus: &impl ConsensusView) -> Option<Slot> {
         let mut sides: BTreeMap<Digest, BTreeSet<Slot>> = BTreeMap::new();
         for (slot, snapshots) in &self.latest {
-            for other in snapshots.iter().filter(|other| other.block == local.block && other.manifest != local.manifest)
-            {
-                sides.entry(other.manifest).or_default().insert(*slot);
+            for other in snapshots {
+                if other.block == local.block && other.manifest != local.manifest {
+                    sides.entry(other.manifest).or_default().insert(*slot);
+                }
             }
         }
-        sides.into_values().find(|side| consensus.is_quorum(side))?.first().copied()
+        let quorum = sides.into_values().find(|side| consensus.is_quorum(side))?;
+        quorum.first().copied()
     }
 }
 

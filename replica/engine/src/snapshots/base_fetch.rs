@@ -50,7 +50,8 @@ impl BaseFetch {
     /// Requests the manifest from one of its `holders`, which must not be empty.
     pub fn request(&mut self, now: Moment, snapshot: SnapshotRef, holders: &BTreeSet<Slot>, out: &mut Outbox) {
         // The choice rotates with each timeout period, so an unresponsive peer is not asked every time.
-        let turn = now.as_micros() / PEER_TIMEOUT % holders.len() as u64;
+        let period = now.as_micros() / PEER_TIMEOUT;
+        let turn = period % holders.len() as u64;
         let peer = holders.iter().nth(turn as usize).expect("the index is below the length");
         *self = BaseFetch::Requested { snapshot, timeout_at: now.plus(PEER_TIMEOUT) };
         out.send(*peer, PeerMessage::FetchChunk { digest: snapshot.manifest });

@@ -1,6 +1,16 @@
 //! The in-memory record of the snapshots and chunks on the local disk.
 //!
 //! The catalog performs no I/O. A snapshot that leaves it stays on the disk until the next sweep.
+//!
+//! For example, with snapshots at four heights:
+//!
+//! ```text
+//! height   100   200   300   400
+//! agreed   yes   yes   yes   no
+//! ```
+//!
+//! Lagging peers are offered 300, the newest agreed snapshot. The *retention floor* is 200, the older of the two newest
+//! agreed ones. Pruning therefore drops 100, and the log may be compacted up to 200. On a tight disk, the floor is 300.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -193,7 +203,8 @@ impl Catalog {
 
     /// The snapshot to offer to lagging peers: the newest agreed one, if the log continues from it.
     pub fn offer(&self, log_base: Height) -> Option<SnapshotRef> {
-        self.agreed().next_back().map(|snapshot| snapshot.reference).filter(|offer| offer.block.height >= log_base)
+        let newest = self.agreed().next_back()?.reference;
+        (newest.block.height >= log_base).then_some(newest)
     }
 
     /// The height of the oldest agreed snapshot that is retained, or zero. Nothing below it is needed.
@@ -286,8 +297,13 @@ impl Catalog {
 
     /// Returns the lines of the inventory.
     pub(super) fn inventory(&self) -> BTreeSet<String> {
-        let stand_in = self.stand_in.filter(|height| self.has_height(*height)).map(inventory::stand_in_mark);
-        self.all_entries().map(Entry::file_name).chain(stand_in).collect()
+        let mut lines: BTreeSet<String> = self.all_entries().map(Entry::file_name).collect();
+        if let Some(height) = self.stand_in
+            && self.has_height(height)
+        {
+            lines.insert(inventory::stand_in_mark(height));
+        }
+        lines
     }
 
     /// Returns a chunk on the disk that no snapshot uses. A lost manifest leaves at least one, its first.
@@ -333,7 +349,10 @@ impl Catalog {
         while self.agreements.len() > agreed::LISTED_MAX {
             self.agreements.pop_first();
         }
-        self.has_unrecorded_agreement |= is_new && self.agreements.contains(&snapshot);
+        // A snapshot that is older than all of a full list has just been dropped again.
+        if is_new && self.agreements.contains(&snapshot) {
+            self.has_unrecorded_agreement = true;
+        }
     }
 
     /// Returns whether the next sweep has to write the list of agreements.
@@ -389,7 +408,9 @@ impl Catalog {
             if is_candidate && (self.agreements.contains(&snapshot) || has_quorum(snapshot)) {
                 entry.agreed = true;
                 marked.push(snapshot);
-                kept_up += usize::from(entry.kept_up);
+                if entry.kept_up {
+                    kept_up += 1;
+                }
             }
         }
         for snapshot in &marked {
@@ -403,14 +424,19 @@ impl Catalog {
     pub(super) fn set_base(&mut self, base: BlockRef, implies_agreement: bool) -> Option<SnapshotRef> {
         let entry = self.entries.iter_mut().find(|entry| entry.snapshot.manifest.block == base)?;
         entry.agreed |= implies_agreement;
-        self.stand_in = (!entry.agreed).then_some(base.height);
-        (entry.agreed && entry.condition == Condition::Complete).then_some(entry.snapshot.reference)
+        self.stand_in = if entry.agreed { None } else { Some(base.height) };
+        let can_be_offered = entry.agreed && entry.condition == Condition::Complete;
+        can_be_offered.then_some(entry.snapshot.reference)
     }
 
     /// Returns true once, when the snapshot that stood in for the log's base has become an agreed one.
     pub(super) fn take_confirmed_stand_in(&mut self) -> bool {
-        let is_agreed = |height: &mut Height| self.entries.iter().any(|it| it.agreed && it.height() == *height);
-        self.stand_in.take_if(is_agreed).is_some()
+        let Some(height) = self.stand_in else { return false };
+        let is_agreed = self.entries.iter().any(|entry| entry.agreed && entry.height() == height);
+        if is_agreed {
+            self.stand_in = None;
+        }
+        is_agreed
     }
 
     /// Marks a snapshot that failed to load. It stays in the catalog, because the log may need it as its base.
@@ -439,18 +465,26 @@ impl Catalog {
     pub(super) fn prune(&mut self, max: usize, in_use: impl Fn(Height) -> bool) -> Pruned {
         let floor = self.retention_floor();
         let newest = self.agreed().next_back().map_or(Height::ZERO, Snapshot::height);
-        let is_outdated =
-            |entry: &Entry| entry.height() < floor || (entry.height() < newest && self.extra.contains(&entry.height()));
+        let is_outdated = |entry: &Entry| {
+            let is_superseded_extra = entry.height() < newest && self.extra.contains(&entry.height());
+            entry.height() < floor || is_superseded_extra
+        };
         let mut dropped: Vec<Entry> =
             self.entries.extract_if(.., |entry| is_outdated(entry) && !in_use(entry.height())).collect();
+
         let mut unagreed = 0;
         while self.entries.len() > max {
             // Agreed snapshots support the log and the offer, and the newest snapshot may be agreed next. Any other one
             // is dropped first.
-            let spare = self.entries[..self.entries.len() - 1].iter().rposition(|entry| !entry.agreed);
-            unagreed += usize::from(spare.is_some());
-            let outdated = self.entries.iter().position(is_outdated);
-            dropped.push(self.entries.remove(spare.or(outdated).unwrap_or(0)));
+            let older = &self.entries[..self.entries.len() - 1];
+            let index = match older.iter().rposition(|entry| !entry.agreed) {
+                Some(index) => {
+                    unagreed += 1;
+                    index
+                }
+                None => self.entries.iter().position(is_outdated).unwrap_or(0),
+            };
+            dropped.push(self.entries.remove(index));
         }
         let lowest_unagreed = dropped.iter().filter(|entry| !entry.agreed).map(Entry::height).min();
         Pruned { total: dropped.len(), unagreed, lowest_unagreed }
@@ -531,19 +565,26 @@ impl Catalog {
     /// it keeps.
     pub(super) fn start_sweep(&mut self, fetching: Option<Arc<Manifest>>, keep_loose: bool) -> Retained {
         let newest_agreed = self.agreed().next_back().map(Snapshot::height);
+        // The chunks of a lost manifest go once an agreed snapshot has reached its height, or the disk needs the space.
         let needs_space = self.is_disk_tight;
         self.unreplaced.retain(|_, lost| Some(*lost) > newest_agreed && !needs_space);
+
         // A lost manifest stays in the inventory, so that the next start keeps its chunks too.
         let mut manifests = self.inventory();
         manifests.extend(self.unreplaced.keys().cloned());
         let has_unlisted_chunks = !self.unreplaced.is_empty();
         let keep_loose = if has_unlisted_chunks { !planted!("chunks-of-lost-manifest-swept") } else { keep_loose };
+
+        let agreements = if self.has_unrecorded_agreement { Some(self.agreements.clone()) } else { None };
+        self.has_unrecorded_agreement = false;
+        let has_stand_in = self.stand_in.is_some_and(|height| self.has_height(height));
+        let witness = if has_stand_in { self.orphan() } else { None };
         Retained {
             manifests,
-            agreements: std::mem::take(&mut self.has_unrecorded_agreement).then(|| self.agreements.clone()),
+            agreements,
             snapshots: self.with_chunks().cloned().collect(),
             fetching,
-            witness: self.stand_in.filter(|height| self.has_height(*height)).and_then(|_| self.orphan()),
+            witness,
             loose: std::mem::take(&mut self.loose),
             keep_loose,
             volume: None,

@@ -53,7 +53,8 @@ impl Snapshots {
 
     /// Keeps the snapshot at `height` from causing a compaction, unless the disk is tight.
     pub fn set_extra(&mut self, height: Height) {
-        self.catalog.set_extra(height, self.last_attempt.0);
+        let (writing, _) = self.last_attempt;
+        self.catalog.set_extra(height, writing);
     }
 
     pub fn on_log_compacted(&mut self, base: Height) {
@@ -70,13 +71,19 @@ impl Snapshots {
         chain: &Chain,
         state: &Frozen,
     ) {
-        if !self.schedule.on_point(requested, state.encoded_bytes()) || !self.writer.admit(block.height, requested) {
+        let counts = self.schedule.on_point(requested, state.encoded_bytes());
+        if !counts {
+            return;
+        }
+        let is_admitted = self.writer.admit(block.height, requested);
+        if !is_admitted {
             return;
         }
         if !self.catalog.is_extra(block.height) {
             self.schedule.since_regular = 0;
         }
         self.last_attempt = (block.height, state.encoded_bytes());
+
         let height = if planted!("snapshot-old-members") { Height::ZERO } else { block.height };
         let manifest = Manifest {
             service: header.service,
@@ -86,12 +93,14 @@ impl Snapshots {
             digest: state.digest(),
             chunks: Vec::new(),
         };
-        let (existing, damaged) = (self.catalog.with_chunks().cloned().collect(), self.catalog.damaged_chunks());
-        let mut write =
-            SnapshotWrite::new(manifest, state.chunks(self.spec.chunk_sizes), existing, damaged.clone(), self.reserve);
+        let existing = self.catalog.with_chunks().cloned().collect();
+        let damaged = self.catalog.damaged_chunks();
+        let chunks = state.chunks(self.spec.chunk_sizes);
+        let mut write = SnapshotWrite::new(manifest, chunks, existing, damaged.clone(), self.reserve);
         if requested {
             write.verify_reused_chunks();
         }
+
         let interval = self.schedule.stretch(state.interval());
         let progress = Progress { written: 0, total: state.encoded_bytes(), logged: 0, interval, is_urgent: false };
         self.writer.prepare(write, progress, damaged.clone());
@@ -194,8 +203,10 @@ impl Snapshots {
 
     pub fn on_chunk_read(&mut self, to: Slot, digest: Digest, bytes: Result<Bytes, SnapshotError>, out: &mut Outbox) {
         // A damaged chunk does not affect the state in memory. An older snapshot is offered until it is repaired.
-        let bytes = bytes.inspect_err(|error| self.record_damage(error)).ok();
-        self.server.send_chunk(to, digest, bytes, out);
+        if let Err(error) = &bytes {
+            self.record_damage(error);
+        }
+        self.server.send_chunk(to, digest, bytes.ok(), out);
     }
 }
 
@@ -249,7 +260,9 @@ impl Snapshots {
         match (result, self.fetcher.transfer_mut()) {
             (Ok(()), transfer) => {
                 self.catalog.add_loose(chunks.iter().copied());
-                chunks.iter().for_each(|chunk| self.catalog.mark_chunk_repaired(*chunk));
+                for chunk in chunks {
+                    self.catalog.mark_chunk_repaired(*chunk);
+                }
                 if let Some(transfer) = transfer {
                     transfer.on_stored(chunks);
                 }
@@ -307,8 +320,12 @@ impl Snapshots {
         chain: &Chain,
     ) -> Option<Height> {
         self.base_fetch.finish();
-        result.inspect_err(|error| self.record_error(error)).ok()?;
+        if let Err(error) = result {
+            self.record_error(&error);
+            return None;
+        }
         self.sweeper.request();
+
         // In the meantime the replica may have regained a state, or begun to fetch one, that needs the log below.
         let block = snapshot.reference.block;
         let fetches_older =

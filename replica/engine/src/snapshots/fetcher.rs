@@ -75,8 +75,11 @@ impl Fetcher {
     /// The time of the next timer. A transfer that waits for an install job or a sweep has none, because the end of
     /// that job causes a poll.
     pub fn deadline(&self, is_sweeping: bool) -> Moment {
-        let active = self.transfer.as_ref().filter(|_| !self.installing && !is_sweeping);
-        active.map_or(NEVER, Transfer::deadline).min(self.retry_at.unwrap_or(NEVER))
+        let timeout_at = match &self.transfer {
+            Some(transfer) if !self.installing && !is_sweeping => transfer.deadline(),
+            _ => NEVER,
+        };
+        timeout_at.min(self.retry_at.unwrap_or(NEVER))
     }
 
     pub fn start(&mut self, snapshot: SnapshotRef, service: ServiceId, peers: impl IntoIterator<Item = Slot>) {
@@ -112,13 +115,18 @@ impl Fetcher {
     /// may be what failed.
     pub fn take_abandoned(&mut self) -> impl Iterator<Item = Loading> {
         let current = self.transfer.as_ref().and_then(Transfer::manifest);
-        self.loaded.extract_if(.., move |loading| !current.is_some_and(|it| Arc::ptr_eq(loading.manifest(), it)))
+        self.loaded.extract_if(.., move |loading| {
+            let is_current = current.is_some_and(|manifest| Arc::ptr_eq(loading.manifest(), manifest));
+            !is_current
+        })
     }
 
     /// Ends the transfer as a success.
     pub fn finish(&mut self) {
-        (self.transfer, self.installing) = (None, false);
-        (self.peer_timeout, self.pause) = (PEER_TIMEOUT, PAUSE);
+        self.transfer = None;
+        self.installing = false;
+        self.peer_timeout = PEER_TIMEOUT;
+        self.pause = PAUSE;
         self.installed += 1;
     }
 

@@ -52,7 +52,10 @@ impl Snapshots {
             return;
         }
         let is_authentic = |bytes: &&Bytes| Digest::of(bytes) == digest;
-        let Some(bytes) = bytes.filter(is_authentic) else { return self.chunks.search.on_refusal(from, digest) };
+        let Some(bytes) = bytes.filter(is_authentic) else {
+            self.chunks.search.on_refusal(from, digest);
+            return;
+        };
         self.chunks.search.on_found(from, digest);
         out.start_job(Job::ReplaceChunk { digest, bytes: bytes.clone(), reserve: self.reserve });
     }
@@ -140,6 +143,8 @@ impl Snapshots {
         agreed.extend(self.catalog.agreements());
         let is_ahead = |block: BlockRef| block.height > applied || !consensus.chain().holds(block);
         agreed.retain(|snapshot| snapshot.block.height >= height && is_ahead(snapshot.block));
+
+        // After the oldest snapshot, the attempts start again with the newest.
         let older = self.chunks.last_covering.and_then(|last| agreed.range(..last).next_back());
         if let Some(snapshot) = older.or(agreed.last()).copied() {
             self.chunks.last_covering = Some(snapshot);
@@ -160,6 +165,7 @@ impl Snapshots {
         let holders: Vec<Slot> = self.announcements.holders(snapshot).collect();
         let sources = if holders.is_empty() { self.known_peers(consensus).into_iter().collect() } else { holders };
         self.fetcher.start(snapshot, self.spec.genesis.service, sources);
+        // With a local manifest, the transfer can start with the chunks.
         if let Some(manifest) = self.catalog.complete_manifest(snapshot)
             && let Some(transfer) = self.fetcher.transfer_mut()
         {

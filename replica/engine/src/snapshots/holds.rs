@@ -15,6 +15,7 @@ const HOLD_SECONDS_MAX: u64 = 600;
 pub(crate) struct Holds(BTreeMap<u64, (Height, Moment)>);
 
 impl Holds {
+    /// Replaces the hold of `reader` and drops the expired ones. A reader beyond [`HOLDS_MAX`] gets no hold.
     pub fn set(&mut self, now: Moment, reader: u64, height: Height, seconds: u64) {
         self.0.retain(|other, (_, until)| *other != reader && now < *until);
         if self.0.len() < HOLDS_MAX {

@@ -73,7 +73,7 @@ pub(crate) use catalog::{Catalog, SuspectRange};
 use fetcher::Fetcher;
 use from_peers::ChunkSearch;
 use holds::Holds;
-use pace::Pace;
+use pace::WritePacer;
 use pins::Pinned;
 pub use pins::{BackupRefusal, SnapshotPin};
 pub(crate) use poll::Audience;
@@ -179,7 +179,7 @@ pub(crate) struct Snapshots {
     proposals: ProposalLimiter,
     schedule: Schedule,
     writer: Writer,
-    pub pace: Pace,
+    pub pace: WritePacer,
     server: Server,
     fetcher: Fetcher,
     base_fetch: BaseFetch,
@@ -256,9 +256,13 @@ impl Snapshots {
     }
 
     pub fn deadline(&self) -> Moment {
-        let fetch = self.fetcher.deadline(self.sweeper.is_running()).min(self.writer.deadline());
-        let fetch = fetch.min(self.chunks.search.deadline());
-        fetch.min(self.server.deadline()).min(self.base_fetch.deadline()).min(self.announcements.deadline())
+        self.fetcher
+            .deadline(self.sweeper.is_running())
+            .min(self.writer.deadline())
+            .min(self.chunks.search.deadline())
+            .min(self.server.deadline())
+            .min(self.base_fetch.deadline())
+            .min(self.announcements.deadline())
     }
 
     pub fn counters(&self) -> SnapshotCounters {
@@ -292,15 +296,21 @@ impl Snapshots {
 
     /// Records that a file could not be read correctly. A damaged chunk is then fetched from a peer.
     pub fn record_damage(&mut self, error: &SnapshotError) {
-        let is_new = error.damaged_chunk().is_none_or(|chunk| self.catalog.mark_chunk_damaged(chunk));
-        self.unreported.extend(error.damage().filter(|_| is_new));
+        let is_new = match error.damaged_chunk() {
+            Some(chunk) => self.catalog.mark_chunk_damaged(chunk),
+            None => true,
+        };
+        if is_new && let Some(damage) = error.damage() {
+            self.unreported.push(damage);
+        }
         self.chunks.search.wake();
         self.record_error(error);
     }
 
     /// Removes the chunks that only a state was still reading.
     pub fn on_released(&mut self, files: &[FileId]) {
-        if files.iter().any(|file| matches!(file, FileId::Chunk(chunk) if !self.catalog.uses_chunk(*chunk))) {
+        let is_unused_chunk = |file: &FileId| matches!(file, FileId::Chunk(chunk) if !self.catalog.uses_chunk(*chunk));
+        if files.iter().any(is_unused_chunk) {
             self.sweeper.request();
         }
     }
@@ -362,12 +372,18 @@ impl Snapshots {
     /// vouches for it. Does nothing if a fetch is running or backing off.
     pub fn fetch_vouched(&mut self, consensus: &impl ConsensusView) {
         let liars_max = if planted!("snapshot-of-one-peer") { 0 } else { consensus.config().liars_max() };
-        let above = |snapshot: &SnapshotRef| snapshot.block.height > consensus.chain().head().height;
-        let source = self.announcements.known().rev().filter(above).find_map(|snapshot| {
+        let is_above_chain = |snapshot: &SnapshotRef| snapshot.block.height > consensus.chain().head().height;
+        let source = self.announcements.known().rev().filter(is_above_chain).find_map(|snapshot| {
             let voters = self.announcements.supporters(snapshot).filter(|slot| consensus.is_voter(*slot)).count();
-            self.announcements.holders(snapshot).next().zip(Some(snapshot)).filter(|_| voters > liars_max)
+            if voters <= liars_max {
+                return None;
+            }
+            let holder = self.announcements.holders(snapshot).next()?;
+            Some((holder, snapshot))
         });
-        if let Some((from, snapshot)) = source.filter(|_| self.fetcher.is_idle()) {
+        if self.fetcher.is_idle()
+            && let Some((from, snapshot)) = source
+        {
             self.fetch(from, snapshot);
         }
     }
@@ -384,10 +400,13 @@ impl Snapshots {
         consensus: &impl ConsensusView,
         suitable: impl Fn(SnapshotRef) -> bool,
     ) -> Option<(SnapshotRef, BTreeSet<Slot>)> {
-        self.announcements.known().rev().filter(|snapshot| suitable(*snapshot)).find_map(|snapshot| {
+        for snapshot in self.announcements.known().rev().filter(|snapshot| suitable(*snapshot)) {
             let holders: BTreeSet<Slot> = self.announcements.holders(snapshot).collect();
-            (self.is_trusted(snapshot, consensus) && !holders.is_empty()).then_some((snapshot, holders))
-        })
+            if self.is_trusted(snapshot, consensus) && !holders.is_empty() {
+                return Some((snapshot, holders));
+            }
+        }
+        None
     }
 
     /// Returns whether a peer's snapshot may replace the local state. A local manifest counts toward its quorum even if
@@ -395,13 +414,18 @@ impl Snapshots {
     fn is_trusted(&self, snapshot: SnapshotRef, consensus: &impl ConsensusView) -> bool {
         let me = self.catalog.contains(snapshot).then(|| consensus.me());
         let supporters: BTreeSet<Slot> = self.announcements.supporters(snapshot).chain(me).collect();
+
         // Among f+1 Byzantine voters, a correct one has computed the snapshot.
         let voters = supporters.iter().filter(|slot| consensus.is_voter(**slot)).count();
         let is_vouched =
             self.spec.genesis.fault_model == FaultModel::Byzantine && voters > consensus.config().liars_max();
+
         // A chain that lacks blocks may not show the voters of the snapshot's time, but the local manifest does.
-        let local = self.catalog.complete_manifest(snapshot).filter(|_| consensus.is_recovering());
-        let had_quorum = local.is_some_and(|manifest| manifest.configuration.is_quorum(supporters.iter().copied()));
+        let had_quorum = match self.catalog.complete_manifest(snapshot) {
+            Some(local) if consensus.is_recovering() => local.configuration.is_quorum(supporters.iter().copied()),
+            _ => false,
+        };
+
         consensus.is_quorum(&supporters) || had_quorum || is_vouched || self.catalog.agreements().contains(&snapshot)
     }
 
@@ -413,8 +437,12 @@ impl Snapshots {
         let pruned = self.catalog.prune(KEPT_MAX, |height| self.server.is_serving(height));
         // Snapshots that are dropped without agreement show that the others are slower. Taking fewer makes it more
         // likely to have some in common with them.
-        (0..pruned.unagreed).for_each(|_| self.writer.slow_down());
-        pruned.lowest_unagreed.into_iter().for_each(|height| self.sweeper.add_unagreed(height));
+        for _ in 0..pruned.unagreed {
+            self.writer.slow_down();
+        }
+        if let Some(height) = pruned.lowest_unagreed {
+            self.sweeper.add_unagreed(height);
+        }
         if pruned.total > 0 {
             self.sweeper.request();
         }

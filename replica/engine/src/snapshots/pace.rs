@@ -35,19 +35,23 @@ impl Turn {
     /// Puts no more voters into one turn than a quorum can do without. A standby gets the first turn.
     pub fn of(me: Slot, configuration: &Configuration) -> Self {
         let voters = configuration.voters();
-        Turn::new(voters.keys().position(|slot| *slot == me).unwrap_or(0), voters.len(), configuration.quorum())
+        let position = voters.keys().position(|slot| *slot == me).unwrap_or(0);
+        Turn::new(position, voters.len(), configuration.quorum())
     }
 
     fn new(position: usize, voters: usize, quorum: usize) -> Self {
-        let count = voters.div_ceil(voters.saturating_sub(quorum).max(1)).max(TURNS_MIN);
+        let voters_per_turn = voters.saturating_sub(quorum).max(1);
+        let count = voters.div_ceil(voters_per_turn).max(TURNS_MIN);
         Turn { index: (position % count) as u64, count: count as u64 }
     }
 
     /// Returns the microseconds until this turn, which are zero within it.
     fn wait(self, time: LogTime) -> u64 {
-        let round = self.count * TURN_MS;
-        let since_start = (time.as_millis() % round + round - self.index * TURN_MS) % round;
-        if since_start < TURN_MS { 0 } else { (round - since_start) * 1000 }
+        let round_ms = self.count * TURN_MS;
+        let start_ms = self.index * TURN_MS;
+        let into_round_ms = time.as_millis() % round_ms;
+        let since_start_ms = (into_round_ms + round_ms - start_ms) % round_ms;
+        if since_start_ms < TURN_MS { 0 } else { (round_ms - since_start_ms) * 1000 }
     }
 }
 
@@ -63,25 +67,27 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    /// Returns whether the snapshot would not finish within half of the interval at its present speed.
     fn is_behind(&self) -> bool {
+        // This is `written / total < logged / (interval / 2)` without the rounding of the divisions.
         let product = |a, b| u128::from(a) * u128::from(b);
         product(self.written, self.interval / 2) < product(self.logged, self.total)
     }
 }
 
-/// What the pace depends on.
+/// Decides when the next step of a snapshot's write may start, from the activity of the log.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct WritePacer {
     unpaced_bytes: u64,
     syncing_since: Option<Moment>,
     /// The time from which the log is idle, unless it is being synced.
     idle_at: Moment,
 }
 
-impl Pace {
+impl WritePacer {
     pub(super) fn new(chunk_bytes: usize) -> Self {
         let unpaced_bytes = UNPACED_CHUNKS.saturating_mul(chunk_bytes as u64);
-        Pace { unpaced_bytes, syncing_since: None, idle_at: Moment::default() }
+        WritePacer { unpaced_bytes, syncing_since: None, idle_at: Moment::default() }
     }
 
     pub fn on_sync_started(&mut self, now: Moment) {
@@ -89,19 +95,30 @@ impl Pace {
     }
 
     pub fn on_synced(&mut self, now: Moment) {
-        (self.syncing_since, self.idle_at) = (None, now.plus(IDLE_AFTER));
+        self.syncing_since = None;
+        self.idle_at = now.plus(IDLE_AFTER);
     }
 
     /// Returns `now` if the next step may start, and otherwise the time at which to ask again at the latest.
     pub(super) fn next_step(&self, now: Moment, time: LogTime, turn: Turn, progress: &Progress) -> Moment {
-        match self.syncing_since {
-            _ if progress.written < self.unpaced_bytes => now,
-            _ if progress.is_urgent || progress.logged >= progress.interval => now,
-            Some(since) if now.since(since) >= SLOW_AFTER => since.plus(STUCK_AFTER).max(now),
-            None if now >= self.idle_at => now,
-            _ if progress.is_behind() => now,
-            _ => now.plus(turn.wait(time)),
+        let is_unpaced = progress.written < self.unpaced_bytes;
+        let is_late = progress.logged >= progress.interval;
+        if is_unpaced || is_late || progress.is_urgent {
+            return now;
         }
+
+        // A slow sync goes first, until it counts as stuck.
+        if let Some(since) = self.syncing_since
+            && now.since(since) >= SLOW_AFTER
+        {
+            return since.plus(STUCK_AFTER).max(now);
+        }
+
+        let is_log_idle = self.syncing_since.is_none() && now >= self.idle_at;
+        if is_log_idle || progress.is_behind() {
+            return now;
+        }
+        now.plus(turn.wait(time))
     }
 }
 
@@ -112,7 +129,7 @@ mod tests {
     const HALF_DONE: Progress = Progress { written: 500, total: 1000, logged: 200, interval: 800, is_urgent: false };
 
     /// Returns the milliseconds that the third of three replicas waits at a time. Its turn is from 200 to 300.
-    fn wait_ms(pace: &Pace, at_ms: u64, progress: Progress) -> u64 {
+    fn wait_ms(pace: &WritePacer, at_ms: u64, progress: Progress) -> u64 {
         let now = Moment::from_micros(at_ms * 1000);
         pace.next_step(now, LogTime::from_millis(at_ms), Turn::new(2, 3, 2), &progress).since(now) / 1000
     }
@@ -130,7 +147,7 @@ mod tests {
 
     #[test]
     fn only_a_large_snapshot_on_schedule_waits_for_its_turn_beside_a_busy_log() {
-        let mut pace = Pace::new(10);
+        let mut pace = WritePacer::new(10);
         pace.on_synced(Moment::from_micros(150_000));
         assert_eq!([150, 200, 300, 350].map(|ms| wait_ms(&pace, ms, HALF_DONE)), [50, 0, 200, 0]);
         let small = Progress { written: 159, logged: 0, ..HALF_DONE };
@@ -141,7 +158,7 @@ mod tests {
 
     #[test]
     fn slow_sync_goes_first_but_cannot_stop_the_snapshot() {
-        let (mut pace, behind) = (Pace::new(10), Progress { logged: 799, ..HALF_DONE });
+        let (mut pace, behind) = (WritePacer::new(10), Progress { logged: 799, ..HALF_DONE });
         pace.on_sync_started(Moment::default());
         assert_eq!([19, 20, 2000, 9000].map(|ms| wait_ms(&pace, ms, behind)), [0, 1980, 0, 0]);
         for late in [Progress { logged: 800, ..HALF_DONE }, Progress { is_urgent: true, ..HALF_DONE }] {

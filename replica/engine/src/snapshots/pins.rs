@@ -85,7 +85,7 @@ impl Snapshots {
         }
         let heights = self.catalog.agreed().map(Snapshot::height).filter(|height| *height >= min_height);
         let height = if is_oldest { heights.min() } else { heights.max() };
-        let shared = self.catalog.with_chunks().find(|it| Some(it.height()) == height);
+        let shared = self.catalog.with_chunks().find(|snapshot| Some(snapshot.height()) == height);
         let snapshot = Arc::clone(shared.ok_or(BackupRefusal::NoSnapshot(min_height))?);
         if self.pins.len() >= PINS_MAX {
             return Err(BackupRefusal::Busy);
@@ -98,6 +98,7 @@ impl Snapshots {
     /// Forgets the pins that were dropped, and revokes those that the replica cannot keep.
     pub(super) fn release_pins(&mut self, health: StateHealth) {
         self.pins.retain(|pin| {
+            // The chunks of a snapshot in the catalog stay on the disk with or without the pin.
             let takes_space = !self.catalog.contains(pin.snapshot.reference);
             let is_revoked = health.halted || (takes_space && self.catalog.is_disk_tight());
             let is_kept = pin.token.strong_count() > 0 && !is_revoked;

@@ -53,11 +53,13 @@ impl Snapshots {
         let local = self.announceable();
         let has_no_source = health.needs_snapshot && !self.is_fetching() && self.fetchable(consensus).is_none();
         let wants_new = wants_new || has_no_source;
+
         let members = consensus.config().members().map(|(slot, _)| slot);
         let mut receivers: BTreeSet<Slot> = members.filter(|slot| *slot != consensus.me()).collect();
         if consensus.is_recovering() {
             receivers.extend(self.known_peers(consensus));
         }
+
         for to in receivers {
             let lacks = |newest: &SnapshotRef| self.announcements.holders(*newest).all(|holder| holder != to);
             let wants_reply = health.needs_snapshot || local.last().is_some_and(lacks);
@@ -77,7 +79,9 @@ impl Snapshots {
         if agreed == 0 {
             return false;
         }
-        (0..kept_up).for_each(|_| self.writer.speed_up());
+        for _ in 0..kept_up {
+            self.writer.speed_up();
+        }
         // This replica is up to date, so no fetch is going to resume.
         self.sweeper.set_keep_loose(false);
         if self.catalog.take_confirmed_stand_in() {
@@ -92,12 +96,18 @@ impl Snapshots {
     /// the time for which a state that has spilled has executed blocks.
     pub fn serve(&mut self, now: Moment, health: StateHealth, busy: Option<u64>, out: &mut Outbox) {
         // A tight disk will soon compact the log that the peer needs after this snapshot.
-        self.server.observe_load(now, busy.filter(|_| !self.catalog.is_disk_tight()));
+        let load = if self.catalog.is_disk_tight() { None } else { busy };
+        self.server.observe_load(now, load);
+
         let is_byzantine = self.spec.genesis.fault_model == FaultModel::Byzantine;
-        let rate = self.options.serve_bytes_per_second.or(is_byzantine.then_some(BYZANTINE_BYTES_PER_SECOND));
-        let is_withheld = planted!("fenced-serves-nothing") && health.fenced;
-        let empty = is_withheld.then(super::Catalog::default);
-        self.server.serve(now, empty.as_ref().unwrap_or(&self.catalog), rate, out);
+        let default_rate = is_byzantine.then_some(BYZANTINE_BYTES_PER_SECOND);
+        let rate = self.options.serve_bytes_per_second.or(default_rate);
+        if planted!("fenced-serves-nothing") && health.fenced {
+            self.server.serve(now, &super::Catalog::default(), rate, out);
+        } else {
+            self.server.serve(now, &self.catalog, rate, out);
+        }
+
         if self.server.expire_idle(now) {
             self.prune();
         }
@@ -126,12 +136,15 @@ impl Snapshots {
             self.sweeper.request();
         }
         self.fetch_damaged(now, consensus, out);
-        self.fetcher.take_abandoned().for_each(|loading| out.start_job(Job::Discard(Box::new(loading))));
+        for loading in self.fetcher.take_abandoned() {
+            out.start_job(Job::Discard(Box::new(loading)));
+        }
         if !self.sweeper.is_running() {
             self.advance_transfer(now, consensus, out);
         }
-        if self.writer.awaits_block(consensus.durable_height()) && self.delays_compaction() && self.is_log_too_long(log)
-        {
+
+        let is_write_waiting = self.writer.awaits_block(consensus.durable_height());
+        if is_write_waiting && self.delays_compaction() && self.is_log_too_long(log) {
             // The sweep waits for the write, the write for the log, and the log perhaps for the compaction.
             self.writer.cancel();
         }
@@ -139,6 +152,7 @@ impl Snapshots {
         if self.sweeper.is_due(now) && log.is_base_durable() {
             self.start_sweep(out);
         }
+
         if executor.is_some() {
             self.start_repair(now, executor, health, consensus.log_base(), out);
         }
@@ -159,7 +173,8 @@ impl Snapshots {
         let may_have_damage = self.is_verifying || self.catalog.has_damaged_chunk() || self.catalog.has_lost_manifest();
         // The last chunk of a local snapshot has been repaired, and the state is about to be loaded from it.
         let awaits_load = health.has_no_state && self.catalog.offer(log_base).is_some();
-        !(may_have_damage || awaits_load) || self.catalog.is_disk_tight()
+        let needs_pieces = may_have_damage || awaits_load;
+        !needs_pieces || self.catalog.is_disk_tight()
     }
 
     /// Starts the next step of the snapshot that is being written, unless it must wait.
@@ -183,7 +198,10 @@ impl Snapshots {
                     let (loading, loadable) = self.fetcher.take_loading(&self.spec);
                     out.start_job(Job::StoreChunks { chunks, reserve: self.reserve, loading, loadable });
                 }
-                TransferStep::Install => out.start_job(Job::Install(self.fetcher.take_loading(&self.spec).0)),
+                TransferStep::Install => {
+                    let (loading, _) = self.fetcher.take_loading(&self.spec);
+                    out.start_job(Job::Install(loading));
+                }
                 TransferStep::Fail => self.abort_fetch(now, None),
             }
         }
@@ -191,12 +209,13 @@ impl Snapshots {
 
     /// Starts a sweep, unless some operation needs files that the sweep would not know about.
     fn start_sweep(&mut self, out: &mut Outbox) {
-        let fetching = self.fetcher.transfer().map(Transfer::manifest);
-        let awaits_manifest = matches!(fetching, Some(None));
+        let transfer = self.fetcher.transfer();
+        let fetching = transfer.and_then(Transfer::manifest);
+        let awaits_manifest = transfer.is_some() && fetching.is_none();
         if awaits_manifest || self.writer.is_busy() || self.fetcher.is_installing() || self.base_fetch.is_storing() {
             return;
         }
-        let mut retained = self.catalog.start_sweep(fetching.flatten().cloned(), self.sweeper.keeps_loose());
+        let mut retained = self.catalog.start_sweep(fetching.cloned(), self.sweeper.keeps_loose());
         retained.snapshots.extend(self.pins.iter().map(|pin| Arc::clone(&pin.snapshot)));
         retained.volume = self.spec.spill.as_ref().map(|(volume, _)| Arc::clone(volume));
         self.sweeper.start();
@@ -234,7 +253,8 @@ impl Snapshots {
 
     /// Requests the manifest of the newest agreed snapshot up to which the log could be compacted.
     fn fetch_base(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut Outbox) {
-        let heights = consensus.log_base().next()..=consensus.durable_height().min(consensus.committed().height);
+        let highest = consensus.durable_height().min(consensus.committed().height);
+        let heights = consensus.log_base().next()..=highest;
         let suitable =
             |snapshot: SnapshotRef| heights.contains(&snapshot.block.height) && consensus.chain().holds(snapshot.block);
         if let Some((snapshot, holders)) = self.newest_on_peers(consensus, suitable) {
@@ -266,11 +286,20 @@ impl Snapshots {
         if self.is_log_too_long(log) {
             return Some(floor);
         }
-        let floor = self.holds.heights(now).fold(floor, Height::min);
-        let progress = consensus.config().members().filter_map(|(slot, _)| consensus.acknowledged(slot, now));
-        Some(progress.filter(|(_, responsive)| *responsive).map(|(height, _)| height).fold(floor, Height::min))
+
+        let mut height = self.holds.heights(now).fold(floor, Height::min);
+        for (slot, _) in consensus.config().members() {
+            if let Some((acknowledged, is_responsive)) = consensus.acknowledged(slot, now)
+                && is_responsive
+            {
+                height = height.min(acknowledged);
+            }
+        }
+        Some(height)
     }
 
+    /// Returns whether a sweep must first remove a snapshot that was dropped without agreement. After the compaction, a
+    /// restart could take that snapshot for an agreed base.
     fn delays_compaction(&self) -> bool {
         self.sweeper.has_unagreed_below(self.catalog.retention_floor())
     }

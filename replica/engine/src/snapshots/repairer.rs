@@ -64,7 +64,8 @@ impl Repairer {
         self.attempted.retain(|chunk| !outcome.repaired.contains(chunk));
         if !outcome.unwritten.is_empty() {
             let (_, earlier) = self.unwritten.take().unwrap_or_default();
-            self.unwritten = Some((now.plus(WRITE_RETRY), &earlier | &outcome.unwritten));
+            let unwritten = earlier.union(&outcome.unwritten).copied().collect();
+            self.unwritten = Some((now.plus(WRITE_RETRY), unwritten));
         }
     }
 }

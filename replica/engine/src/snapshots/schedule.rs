@@ -32,6 +32,7 @@ pub fn scaled_interval(snapshot_bytes: u64, disk_bytes: u64) -> u64 {
     fitting_share(INTERVAL_PERCENT, snapshot_bytes, disk_bytes)
 }
 
+/// Returns `percent` of a snapshot's size, or the longest interval that the volume has space for if that is less.
 fn fitting_share(percent: u64, snapshot_bytes: u64, disk_bytes: u64) -> u64 {
     let fitting = disk_bytes.saturating_sub(SNAPSHOTS_ON_DISK * snapshot_bytes) / INTERVALS_ON_DISK;
     (snapshot_bytes * percent / 100).min(fitting)
@@ -110,7 +111,9 @@ impl Schedule {
     /// Counts blocks of these sizes, and the periodic points among them, of which none has led to a snapshot here.
     /// The last `since_point` bytes have no point.
     pub fn skip(&mut self, sizes: impl Iterator<Item = usize>, snapshot_bytes: u64, since_point: u64) {
-        sizes.for_each(|bytes| self.on_block(bytes, 0, false));
+        for bytes in sizes {
+            self.on_block(bytes, 0, false);
+        }
         self.snapshot_bytes = snapshot_bytes;
         self.progress.ignored_points = self.base.map_or(0, |base| self.since_regular / base.max(1));
         self.progress.has_lost_point = self.since_regular > since_point && !self.is_large();
@@ -148,10 +151,15 @@ impl Schedule {
         self.scale(LARGE_PERCENT, log_bytes)
     }
 
+    /// Multiplies `log_bytes` by the factor by which an interval of `percent` of the state exceeds the base interval.
     fn scale(&self, percent: u64, log_bytes: u64) -> u64 {
-        let Some(base) = self.base.filter(|_| !self.has_older_member) else { return log_bytes };
+        let Some(base) = self.base else { return log_bytes };
+        if self.has_older_member {
+            return log_bytes;
+        }
         let interval = fitting_share(percent, self.snapshot_bytes, self.disk_bytes).max(base);
-        u64::try_from(u128::from(log_bytes) * u128::from(interval) / u128::from(base.max(1))).unwrap_or(u64::MAX)
+        let scaled = u128::from(log_bytes) * u128::from(interval) / u128::from(base.max(1));
+        u64::try_from(scaled).unwrap_or(u64::MAX)
     }
 
     /// Returns the length of the log since the last point that counted.
@@ -178,15 +186,28 @@ impl Schedule {
         self.progress.has_lost_point || (self.progress.ignored_points > 1 && self.has_passed(150, state))
     }
 
+    /// Returns whether `percent` of the interval has passed, measured in bytes, in blocks or in the machine's work.
     fn has_passed(&self, percent: u64, Sizes { snapshot_bytes, run_bytes }: Sizes) -> bool {
         let interval = scaled_interval(snapshot_bytes, self.disk_bytes);
+        let has_spilled = run_bytes.is_some();
+
+        // Small requests can write much more than they add to the log.
+        let written_bytes = self.progress.log_bytes.max(run_bytes.unwrap_or(0));
+        if written_bytes >= interval * percent / 100 {
+            return true;
+        }
+        if has_spilled && self.progress.blocks >= INTERVAL_BLOCKS_MAX * percent / 100 {
+            return true;
+        }
+
         // In memory, the machine's work keeps the base interval, which bounds the time that a restart spends in it. On
         // the disk, checkpoints bound that.
-        let work = self.base.map_or(u64::MAX, |base| if run_bytes.is_some() { base.max(interval) } else { base });
-        // Small requests can write much more than they add to the log.
-        self.progress.log_bytes.max(run_bytes.unwrap_or(0)) >= interval * percent / 100
-            || (run_bytes.is_some() && self.progress.blocks >= INTERVAL_BLOCKS_MAX * percent / 100)
-            || self.progress.steps / STEPS_PER_LOG_BYTE >= work.saturating_mul(percent) / 100
+        let work_interval = match self.base {
+            Some(base) if has_spilled => base.max(interval),
+            Some(base) => base,
+            None => u64::MAX,
+        };
+        self.progress.steps / STEPS_PER_LOG_BYTE >= work_interval.saturating_mul(percent) / 100
     }
 }
 

@@ -61,10 +61,16 @@ impl Server {
     /// Takes the microseconds for which a state that has spilled has executed blocks, or `None` to never yield.
     #[inline]
     pub fn observe_load(&mut self, now: Moment, busy: Option<u64>) {
-        let Some(busy) = busy else { return self.is_yielding = false };
-        let (elapsed, worked) = (now.since(self.load_since.0), busy - self.load_since.1);
+        let Some(busy) = busy else {
+            self.is_yielding = false;
+            return;
+        };
+        let (period_start, busy_before) = self.load_since;
+        let elapsed = now.since(period_start);
+        let worked = busy - busy_before;
         if elapsed >= LOAD_PERIOD {
-            (self.load_since, self.is_yielding) = ((now, busy), worked * 100 >= elapsed * YIELDING_LOAD_PERCENT);
+            self.load_since = (now, busy);
+            self.is_yielding = worked * 100 >= elapsed * YIELDING_LOAD_PERCENT;
         }
     }
 
@@ -74,13 +80,15 @@ impl Server {
     }
 
     pub fn deadline(&self) -> Moment {
-        // The end of a read causes a poll.
-        let next_reply = self.queue.front().filter(|_| self.reads < READS_MAX).map(|_| self.next_at);
-        self.fetching.values().map(|(_, expiry)| *expiry).chain(next_reply).min().unwrap_or(NEVER)
+        let next_expiry = self.fetching.values().map(|(_, expiry)| *expiry).min().unwrap_or(NEVER);
+        // The end of a read causes a poll, so a request that waits for one needs no timer.
+        let can_reply = !self.queue.is_empty() && self.reads < READS_MAX;
+        if can_reply { next_expiry.min(self.next_at) } else { next_expiry }
     }
 
     pub fn on_request(&mut self, now: Moment, from: Slot, digest: Digest, catalog: &Catalog) {
-        if self.queue.iter().filter(|(slot, _)| *slot == from).count() < QUEUED_PER_PEER_MAX {
+        let queued = self.queue.iter().filter(|(slot, _)| *slot == from).count();
+        if queued < QUEUED_PER_PEER_MAX {
             self.queue.push_back((from, digest));
             self.record_activity(now, from, digest, catalog);
         }
@@ -106,10 +114,15 @@ impl Server {
                 }
                 self.unlisted.push(digest);
             }
-            let size = known_size.unwrap_or(0) + std::mem::take(&mut self.uncharged_bytes);
             self.record_activity(now, to, digest, catalog);
-            let rate = bytes_per_second.into_iter().chain(self.is_yielding.then_some(YIELDING_BYTES_PER_SECOND)).min();
-            self.next_at = now.plus(rate.map_or(0, |rate| size * 1_000_000 / rate.max(1)));
+
+            let size = known_size.unwrap_or(0) + std::mem::take(&mut self.uncharged_bytes);
+            let pause = match self.rate_limit(bytes_per_second) {
+                Some(rate) => size * 1_000_000 / rate.max(1),
+                None => 0,
+            };
+            self.next_at = now.plus(pause);
+
             match manifest {
                 Some(bytes) => out.send(to, PeerMessage::Chunk { digest, bytes: Some(bytes) }),
                 None => {
@@ -120,6 +133,14 @@ impl Server {
         }
     }
 
+    /// Returns the bytes per second that apply now: the `configured` limit, or less while the server yields.
+    fn rate_limit(&self, configured: Option<u64>) -> Option<u64> {
+        if !self.is_yielding {
+            return configured;
+        }
+        Some(configured.unwrap_or(u64::MAX).min(YIELDING_BYTES_PER_SECOND))
+    }
+
     /// Sends a chunk that a job has read, or a refusal if the read failed.
     pub fn send_chunk(&mut self, to: Slot, digest: Digest, bytes: Option<Bytes>, out: &mut Outbox) {
         self.reads -= 1;
@@ -127,7 +148,9 @@ impl Server {
             self.unlisted.swap_remove(position);
             self.uncharged_bytes += bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
         }
-        self.served += u64::from(bytes.is_some());
+        if bytes.is_some() {
+            self.served += 1;
+        }
         out.send(to, PeerMessage::Chunk { digest, bytes });
     }
 
@@ -146,13 +169,16 @@ impl Server {
             return;
         }
         let by_manifest = catalog.intact().find(|snapshot| snapshot.reference.manifest == digest);
-        let height = by_manifest
-            .map(|snapshot| snapshot.height())
-            .or_else(|| self.fetching.get(&peer).map(|(height, _)| *height))
-            .or_else(|| catalog.intact().find(|snapshot| snapshot.has(digest)).map(|snapshot| snapshot.height()));
-        if let Some(height) = height {
-            self.fetching.insert(peer, (height, now.plus(IDLE_TIMEOUT)));
-        }
+        let height = if let Some(snapshot) = by_manifest {
+            snapshot.height()
+        } else if let Some((height, _)) = self.fetching.get(&peer) {
+            *height
+        } else if let Some(snapshot) = catalog.intact().find(|snapshot| snapshot.has(digest)) {
+            snapshot.height()
+        } else {
+            return;
+        };
+        self.fetching.insert(peer, (height, now.plus(IDLE_TIMEOUT)));
     }
 }
 

@@ -45,11 +45,12 @@ impl Snapshots {
         started_before: bool,
     ) -> Result<Self, SnapshotError> {
         // A Byzantine service has no disk reserve, and its leader cannot be relied on to request snapshots.
-        let base = Some(spec.genesis.snapshot_bytes)
-            .filter(|bytes| *bytes == options.scaling_interval && spec.genesis.fault_model == FaultModel::Crash);
+        let interval_scales =
+            spec.genesis.snapshot_bytes == options.scaling_interval && spec.genesis.fault_model == FaultModel::Crash;
+        let base = interval_scales.then_some(spec.genesis.snapshot_bytes);
         let mut snapshots = Snapshots {
             schedule: Schedule::new(base),
-            pace: super::Pace::new(spec.chunk_sizes.cut),
+            pace: super::WritePacer::new(spec.chunk_sizes.cut),
             options,
             spec,
             reserve,
@@ -72,8 +73,15 @@ impl Snapshots {
             unreported: Vec::new(),
         };
         snapshots.catalog.add_loose(files.iter().filter_map(|file| manifest::chunk_digest(file)));
-        let agreements = agreed::load(disk).map_err(|damage| snapshots.unreported.push(damage)).ok();
-        snapshots.catalog.set_agreements(agreements.filter(|_| !lockstep_types::planted!("agreement-forgotten")));
+        let agreements = match agreed::load(disk) {
+            Ok(_) if lockstep_types::planted!("agreement-forgotten") => None,
+            Ok(listed) => Some(listed),
+            Err(damage) => {
+                snapshots.unreported.push(damage);
+                None
+            }
+        };
+        snapshots.catalog.set_agreements(agreements);
         snapshots.read_manifests(disk, files, fence)?;
         snapshots.check_inventory(disk, files, started_before);
         Ok(snapshots)
@@ -114,8 +122,12 @@ impl Snapshots {
                 self.listed_at_start = Some(listed);
             }
             Err(damage) => {
-                self.unreported.extend(must_exist.then_some(damage));
-                self.listed_at_start = self.catalog.orphan().is_none().then(BTreeSet::new);
+                if must_exist {
+                    self.unreported.push(damage);
+                }
+                // Without the inventory, only a chunk that no snapshot uses shows that a manifest may be lost.
+                let may_have_lost_manifest = self.catalog.orphan().is_some();
+                self.listed_at_start = if may_have_lost_manifest { None } else { Some(BTreeSet::new()) };
             }
         }
     }
@@ -142,15 +154,19 @@ impl Snapshots {
         is_superseded: impl FnOnce(&mut L) -> bool,
     ) -> Result<(Option<Executor>, L), E> {
         let finish = |loading: Loading| (Arc::clone(loading.manifest()), loading.finish(disk));
+        // The iterator is lazy, so an older snapshot is loaded only if the newer ones are of no use.
         let mut candidates = self.start_loading(disk)?.into_iter().map(finish);
-        let (newest, log) = join(disk, || if has_checkpoint { None } else { candidates.next() }, || open_log(self));
+        let load_newest = || if has_checkpoint { None } else { candidates.next() };
+        let (newest, log) = join(disk, load_newest, || open_log(self));
         let mut log = log?;
         if is_superseded(&mut log) {
             return Ok((None, log));
         }
+
         for (manifest, loaded) in newest.into_iter().chain(candidates) {
             match loaded {
                 Ok(executor) if self.catalog.has_height(manifest.block.height) => return Ok((Some(executor), log)),
+                // Opening the log has set this snapshot aside.
                 Ok(_) => {}
                 Err(error @ SnapshotError::Newer { .. }) => return Err(error.into()),
                 Err(error) => self.mark_unreadable(&manifest, &error),
@@ -163,23 +179,24 @@ impl Snapshots {
     /// loaded if they can be.
     fn start_loading(&self, disk: &impl Disk) -> Result<Vec<Loading>, SnapshotError> {
         let complete = self.catalog.manifests().rev().filter(|(_, condition)| *condition == Condition::Complete);
-        let start = |(manifest, _): (&Manifest, _)| {
+        let mut loadings = Vec::new();
+        for (manifest, _) in complete {
             let mut loading = Loading::new(Arc::new(manifest.clone()), &self.spec);
-            match loading.advance(disk, 1) {
-                Err(error @ SnapshotError::Newer { .. }) => Err(error),
-                Ok(()) | Err(_) => Ok(loading),
+            // The load starts again with a chunk that has failed, and reports any other error then.
+            if let Err(error @ SnapshotError::Newer { .. }) = loading.advance(disk, 1) {
+                return Err(error);
             }
-        };
-        complete.map(start).collect()
+            loadings.push(loading);
+        }
+        Ok(loadings)
     }
 
     /// The possible bases of the log.
     pub fn log_bases(&self, executed: Option<Height>) -> Bases {
-        let snapshots = self
-            .catalog
-            .manifests()
-            .map(|(manifest, _)| Recovered::above(manifest.block, manifest.log_time, manifest.configuration.clone()));
-        let chains = [Recovered::new(self.spec.genesis.configuration())].into_iter().chain(snapshots).collect();
+        let mut chains = vec![Recovered::new(self.spec.genesis.configuration())];
+        for (manifest, _) in self.catalog.manifests() {
+            chains.push(Recovered::above(manifest.block, manifest.log_time, manifest.configuration.clone()));
+        }
         Bases { chains, newest: self.newest_block(), executed }
     }
 
@@ -259,9 +276,9 @@ impl Snapshots {
         for error in damaged {
             if error.damaged_chunk().is_some_and(|chunk| self.catalog.keeps_chunk(chunk)) {
                 self.record_damage(error);
-            } else {
+            } else if let Some(damage) = error.damage() {
                 // The snapshot has been dropped, so there is nothing to repair. The disk has still lost data.
-                self.unreported.extend(error.damage());
+                self.unreported.push(damage);
             }
         }
         self.verify_next(rest, out);
@@ -269,7 +286,8 @@ impl Snapshots {
 
     /// Starts a job for the next chunks that are still in use. Jobs run in order, so no sweep removes them first.
     fn verify_next(&mut self, mut rest: Vec<Chunk>, out: &mut Outbox) {
-        let (mut chunks, mut bytes) = (Vec::new(), 0);
+        let mut chunks = Vec::new();
+        let mut bytes = 0;
         while bytes < VERIFY_BYTES_PER_JOB
             && let Some(chunk) = rest.pop()
         {
@@ -289,13 +307,17 @@ impl Snapshots {
 pub(crate) fn read_all_manifests(disk: &impl Disk, service: ServiceId) -> Result<Vec<Manifest>, SnapshotError> {
     let mut manifests = BTreeMap::new();
     for file in with_context("list", "the data directory", disk.list())? {
-        let condition = match &file {
-            file if manifest::is_manifest(file) => Condition::Complete,
-            file if manifest::is_base_manifest(file) => Condition::ManifestOnly,
-            _ => continue,
+        let condition = if manifest::is_manifest(&file) {
+            Condition::Complete
+        } else if manifest::is_base_manifest(&file) {
+            Condition::ManifestOnly
+        } else {
+            continue;
         };
         match read_manifest(disk, &file, condition, service) {
-            Ok(manifest) => drop(manifests.insert(manifest.block.height, manifest)),
+            Ok(manifest) => {
+                manifests.insert(manifest.block.height, manifest);
+            }
             Err(error @ (SnapshotError::Newer { .. } | SnapshotError::Disk { .. })) => return Err(error),
             Err(_) => {}
         }
@@ -311,8 +333,10 @@ fn read_manifest(
     service: ServiceId,
 ) -> Result<Manifest, SnapshotError> {
     let invalid = |why: String| SnapshotError::Manifest { file: file.to_owned(), why };
-    let mut bytes = vec![0; with_context("read", file, disk.len(file))? as usize];
-    if with_context("read", file, disk.read_lossy(file, 0, &mut bytes))? {
+    let len = with_context("read", file, disk.len(file))?;
+    let mut bytes = vec![0; len as usize];
+    let has_unreadable_part = with_context("read", file, disk.read_lossy(file, 0, &mut bytes))?;
+    if has_unreadable_part {
         return Err(invalid("the device cannot read it".to_owned()));
     }
     // Corruption can produce any version number, but hardly together with the correct service id after it.

@@ -79,7 +79,8 @@ impl Sweeper {
     }
 
     pub fn start(&mut self) {
-        (self.requested, self.running) = (false, true);
+        self.requested = false;
+        self.running = true;
         self.unagreed_in_sweep = self.unagreed.take();
     }
 
@@ -93,6 +94,7 @@ impl Sweeper {
     }
 
     pub fn retry_later(&mut self, now: Moment) {
-        (self.requested, self.not_before) = (true, now.plus(RETRY));
+        self.requested = true;
+        self.not_before = now.plus(RETRY);
     }
 }

@@ -75,7 +75,10 @@ impl Writer {
             return false;
         }
         let Some(attempt) = &mut self.current else { return true };
-        (attempt.report.kept_up, attempt.progress.is_urgent) = (false, true);
+
+        // The previous snapshot is still being written, so this point is skipped.
+        attempt.report.kept_up = false;
+        attempt.progress.is_urgent = true;
         self.backoff.increase();
         self.skipped += 1;
         false
@@ -90,15 +93,17 @@ impl Writer {
 
     /// Notes a chunk that the write itself has found damaged, and writes again.
     pub fn on_chunk_rewritten(&mut self, chunk: Option<Digest>) {
-        if let Some(attempt) = &mut self.current {
-            attempt.report.not_reused.extend(chunk);
+        if let Some(attempt) = &mut self.current
+            && let Some(chunk) = chunk
+        {
+            attempt.report.not_reused.insert(chunk);
         }
     }
 
     /// Returns whether a write cannot begin because its block is above the `durable` height.
     pub fn awaits_block(&self, durable: Height) -> bool {
-        let waiting = self.current.as_ref().filter(|it| it.progress.written == 0).and_then(|it| it.waiting.as_ref());
-        waiting.is_some_and(|write| write.block().height > durable)
+        let Some(Attempt { waiting: Some(write), progress, .. }) = &self.current else { return false };
+        progress.written == 0 && write.block().height > durable
     }
 
     /// Releases the write for its next step, from the time `not_before` on.
@@ -112,11 +117,19 @@ impl Writer {
         not_before: impl FnOnce(Progress) -> Moment,
     ) -> Option<Box<SnapshotWrite>> {
         let attempt = self.current.as_mut()?;
-        let is_ready = attempt.progress.written > 0 || attempt.waiting.as_ref()?.block().height <= durable;
-        attempt.waiting.take_if(|_| {
-            attempt.resume_at = is_ready.then(|| not_before(attempt.progress)).filter(|at| *at > now);
-            is_ready && attempt.resume_at.is_none()
-        })
+        let write = attempt.waiting.as_ref()?;
+        attempt.resume_at = None;
+
+        let is_ready = attempt.progress.written > 0 || write.block().height <= durable;
+        if !is_ready {
+            return None;
+        }
+        let start_at = not_before(attempt.progress);
+        if start_at > now {
+            attempt.resume_at = Some(start_at);
+            return None;
+        }
+        attempt.waiting.take()
     }
 
     /// Takes the write back after a step.

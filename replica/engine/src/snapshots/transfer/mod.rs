@@ -27,7 +27,7 @@ use crate::snapshot_files::manifest::{Chunk, Manifest};
 
 /// The maximum number of outstanding requests to one follower.
 const IN_FLIGHT: usize = 8;
-/// The same for the leader if it is the only source. Its blocks may wait behind these chunks. Beside other sources,
+/// The same for the leader if it is the only source. Its blocks may wait behind these chunks. Among other sources,
 /// it gets one request at a time.
 const LEADER_IN_FLIGHT: usize = 4;
 /// The maximum number of chunks that are written together.
@@ -67,22 +67,27 @@ pub(super) struct Transfer {
 struct Missing {
     /// The first position in the manifest of each chunk, missing or not.
     positions: BTreeMap<Digest, usize>,
+    /// The missing chunks by that position, which is the order of the requests.
     queue: BTreeMap<usize, Digest>,
 }
 
 impl Missing {
     fn new(chunks: &[Chunk], is_on_disk: impl Fn(Digest) -> bool) -> Self {
-        let positions: BTreeMap<_, _> = chunks.iter().enumerate().rev().map(|(at, chunk)| (chunk.digest, at)).collect();
-        let queue = positions.iter().filter(|(chunk, _)| !is_on_disk(**chunk)).map(|(chunk, at)| (*at, *chunk));
-        Missing { queue: queue.collect(), positions }
+        // A chunk can occur more than once. In reverse order, its first position is the one that the map keeps.
+        let in_reverse = chunks.iter().enumerate().rev();
+        let positions: BTreeMap<Digest, usize> = in_reverse.map(|(position, chunk)| (chunk.digest, position)).collect();
+        let absent = positions.iter().filter(|(chunk, _)| !is_on_disk(**chunk));
+        let queue = absent.map(|(chunk, position)| (*position, *chunk)).collect();
+        Missing { positions, queue }
     }
 
     fn contains(&self, chunk: &Digest) -> bool {
-        self.positions.get(chunk).is_some_and(|at| self.queue.contains_key(at))
+        self.positions.get(chunk).is_some_and(|position| self.queue.contains_key(position))
     }
 
     fn remove(&mut self, chunk: &Digest) -> bool {
-        self.positions.get(chunk).and_then(|at| self.queue.remove(at)).is_some()
+        let Some(position) = self.positions.get(chunk) else { return false };
+        self.queue.remove(position).is_some()
     }
 
     fn extend(&mut self, chunks: impl Iterator<Item = Digest>) {
@@ -155,7 +160,8 @@ impl Transfer {
             Stage::Manifest { .. } => (0, 0),
             Stage::Chunks { missing, requested, arrived, storing, .. } => {
                 let total = missing.positions.len();
-                (total - missing.queue.len() - requested.len() - arrived.len() - storing.len(), total)
+                let in_memory = requested.len() + arrived.len() + storing.len();
+                (total - missing.queue.len() - in_memory, total)
             }
         }
     }
@@ -181,7 +187,9 @@ impl Transfer {
 
     /// The time at which the peer of a request times out. Any valid reply from it extends this.
     fn timeout_at(&self, (peer, requested): (Slot, Moment)) -> Moment {
-        requested.max(self.last_reply.get(&peer).copied().unwrap_or_default()).plus(self.timeout + self.network_delay)
+        let last_reply = self.last_reply.get(&peer).copied().unwrap_or_default();
+        let silent_since = requested.max(last_reply);
+        silent_since.plus(self.timeout + self.network_delay)
     }
 
     /// Adds a peer that has announced the snapshot, unless it has refused a part of it since.
@@ -210,7 +218,8 @@ impl Transfer {
         match &mut self.stage {
             Stage::Manifest { requested } => *requested = requested.filter(|(other, _)| *other != peer),
             Stage::Chunks { requested, missing, .. } => {
-                missing.extend(requested.extract_if(.., |_, (other, _)| *other == peer).map(|(digest, _)| digest));
+                let unanswered = requested.extract_if(.., |_, (other, _)| *other == peer);
+                missing.extend(unanswered.map(|(digest, _)| digest));
             }
         }
     }
@@ -244,6 +253,7 @@ impl Transfer {
             self.drop_peer(from);
             return;
         }
+
         self.last_reply.insert(from, now);
         self.use_peer(from);
         match &mut self.stage {
@@ -260,7 +270,8 @@ impl Transfer {
             Stage::Chunks { requested, missing, arrived, storing, .. } => {
                 // A chunk that was not requested, or has timed out, has no memory reserved for it.
                 let has_room = requested.len() + arrived.len() + storing.len() < CHUNKS_IN_MEMORY;
-                if requested.remove(&digest).is_some() || (has_room && missing.remove(&digest)) {
+                let was_requested = requested.remove(&digest).is_some();
+                if was_requested || (has_room && missing.remove(&digest)) {
                     arrived.push((digest, bytes));
                 }
             }
@@ -298,15 +309,20 @@ impl Transfer {
         chunks.iter().take(LOADED_CHUNKS).take_while(|chunk| !is_pending(&chunk.digest)).count()
     }
 
-    /// Returns the next step, or `None` if there is nothing to do yet.
-    pub fn next(&mut self, now: Moment, leader: Option<Slot>) -> Option<TransferStep> {
-        let silent: BTreeSet<Slot> =
-            self.outstanding().filter(|request| now >= self.timeout_at(*request)).map(|(peer, _)| peer).collect();
-        self.had_timeout |= !silent.is_empty();
+    /// Drops the peers whose requests have timed out.
+    fn drop_silent_peers(&mut self, now: Moment) {
+        let timed_out = self.outstanding().filter(|request| now >= self.timeout_at(*request));
+        let silent: BTreeSet<Slot> = timed_out.map(|(peer, _)| peer).collect();
         for peer in silent {
+            self.had_timeout = true;
             self.partial.remove(&peer);
             self.drop_peer(peer);
         }
+    }
+
+    /// Returns the next step, or `None` if there is nothing to do yet.
+    pub fn next(&mut self, now: Moment, leader: Option<Slot>) -> Option<TransferStep> {
+        self.drop_silent_peers(now);
         match &mut self.stage {
             Stage::Manifest { requested: Some(_) } => None,
             Stage::Manifest { requested } => {
@@ -320,15 +336,18 @@ impl Transfer {
                     storing.extend(group.iter().map(|(digest, _)| *digest));
                     return Some(TransferStep::Store(group));
                 }
+
                 let in_memory = requested.len() + arrived.len() + storing.len();
                 if missing.queue.is_empty() {
-                    return (in_memory == 0).then_some(TransferStep::Install);
+                    return if in_memory == 0 { Some(TransferStep::Install) } else { None };
                 }
+
+                // Without a source, ask the peers that lack other parts of the snapshot, for one chunk at a time.
                 if self.peers.is_empty() {
                     if !requested.is_empty() || !arrived.is_empty() {
                         return None;
                     }
-                    let next = *missing.queue.first_key_value()?.1;
+                    let (_, &next) = missing.queue.first_key_value()?;
                     let may_have_it = self.partial.iter().find(|(_, refused)| !refused.contains(&next));
                     // The next attempt reuses what has been written.
                     let Some((peer, _)) = may_have_it else { return Some(TransferStep::Fail) };
@@ -336,13 +355,19 @@ impl Transfer {
                     requested.insert(next, (*peer, now));
                     return Some(TransferStep::Request(*peer, next));
                 }
+
+                if in_memory >= CHUNKS_IN_MEMORY {
+                    return None;
+                }
                 let leader_window = if self.peers.len() == 1 { LEADER_IN_FLIGHT } else { 1 };
                 let has_capacity = |peer: &Slot| {
                     let window = if leader == Some(*peer) { leader_window } else { IN_FLIGHT };
                     requested.values().filter(|(other, _)| other == peer).count() < window
                 };
-                let turn = self.peers.iter().position(has_capacity).filter(|_| in_memory < CHUNKS_IN_MEMORY)?;
-                let (peer, digest) = (self.peers[turn], missing.queue.pop_first()?.1);
+                let turn = self.peers.iter().position(has_capacity)?;
+                let peer = self.peers[turn];
+                let (_, digest) = missing.queue.pop_first()?;
+                // The peer moves to the back, so that the sources take turns.
                 self.peers.rotate_left(turn + 1);
                 requested.insert(digest, (peer, now));
                 Some(TransferStep::Request(peer, digest))
