@@ -222,10 +222,12 @@ impl Job {
             Job::Write(write) => write.step(disk),
             Job::ReadChunk { to, digest } => JobDone::ChunkRead { to, digest, bytes: read_chunk(disk, digest) },
             Job::StoreChunks { chunks, reserve, mut loading, loadable } => {
-                // The installation meets a chunk that does not load again, and reports it.
-                let (stored, _) =
-                    join(disk, || write_chunks(disk, &chunks, reserve), || loading.advance(disk, loadable));
-                JobDone::ChunksStored(chunks.into_iter().map(|(digest, _)| digest).collect(), loading, stored)
+                let store = || write_chunks(disk, &chunks, reserve);
+                let load_earlier = || loading.advance(disk, loadable);
+                // A failure to load is ignored here. The installation tries that chunk again, and reports the error.
+                let (stored, _) = join(disk, store, load_earlier);
+                let digests = chunks.into_iter().map(|(digest, _)| digest).collect();
+                JobDone::ChunksStored(digests, loading, stored)
             }
             Job::Install(loading) => install(disk, *loading).unwrap_or_else(JobDone::NotInstalled),
             Job::Discard(_) => JobDone::Discarded,
@@ -302,7 +304,8 @@ fn install(disk: &impl Disk, loading: Loading) -> Result<JobDone, SnapshotError>
     let manifest = Manifest::clone(loading.manifest());
     let executor = loading.finish(disk)?;
     // The fence must go before the log can depend on this snapshot, because startup ignores snapshots at or above it.
-    if Fence::load(disk).ok().flatten().is_none_or(|fence| manifest.block.height >= fence.block) {
+    let keeps_fence = matches!(Fence::load(disk), Ok(Some(fence)) if manifest.block.height < fence.block);
+    if !keeps_fence {
         with_context("remove", fence::FILE, Fence::remove(disk))?;
     }
     write_manifest(disk, manifest.file(), &manifest)?;

@@ -50,6 +50,8 @@ impl ChunkRepair {
             }
             return JobDone::Repairing(self);
         }
+
+        // The repair ends after the last chunk of the state, and also if there is no state or it cannot be read.
         let Ok(Some(bytes)) = try_reading(|| self.state.as_mut()?.next()) else {
             return JobDone::Repaired(self.outcome);
         };

@@ -81,8 +81,11 @@ impl Check {
     pub(super) fn run(self, disk: &impl Disk, id: &WalId) -> Result<Checked, CheckFailure> {
         match self {
             Check::Segment { segment, durable_end, progress } => {
-                let begin = || SegmentCheck::begin_until(disk, id, segment, durable_end).map(Box::new);
-                let checked = progress.map_or_else(begin, Ok).and_then(|check| check_segment(disk, id, check));
+                let check = match progress {
+                    Some(check) => Ok(check),
+                    None => SegmentCheck::begin_until(disk, id, segment, durable_end).map(Box::new),
+                };
+                let checked = check.and_then(|check| check_segment(disk, id, check));
                 checked.map_err(|error| match error {
                     OpenError::Corrupt { offset, fault, .. } => {
                         CheckFailure::Segment(segment, format!("at byte {offset}: {fault}"))
@@ -104,14 +107,17 @@ impl Check {
 fn check_segment(disk: &impl Disk, id: &WalId, mut check: Box<SegmentCheck>) -> Result<Checked, OpenError> {
     let before = check.bytes();
     let is_complete = check.advance(disk, id, SEGMENT_BYTES_PER_JOB, &mut drop)?;
-    Ok(Checked { bytes: check.bytes() - before, progress: (!is_complete).then_some(check), repaired: None })
+    let bytes = check.bytes() - before;
+    let progress = if is_complete { None } else { Some(check) };
+    Ok(Checked { bytes, progress, repaired: None })
 }
 
 /// Compares a manifest with its copy in memory and rewrites it at once if they differ, because the log may depend on it
 /// as its base.
 fn check_manifest(disk: &impl Disk, file: &str, expected: &[u8]) -> Result<Checked, SnapshotError> {
     let damage = match disk.drop_cache(file).and_then(|()| disk.read(file)) {
-        Ok(found) => (found != expected).then(|| Damage::new(file, "its contents differ from what was written")),
+        Ok(found) if found == expected => None,
+        Ok(_) => Some(Damage::new(file, "its contents differ from what was written")),
         Err(error) => Some(Damage::unreadable(file, &error)),
     };
     if damage.is_some() {
@@ -143,6 +149,7 @@ impl BlockCheck {
                 lost.push(block.id);
             }
         }
-        JobDone::BlocksChecked(lost, (!self.blocks.is_empty()).then_some(self))
+        let rest = if self.blocks.is_empty() { None } else { Some(self) };
+        JobDone::BlocksChecked(lost, rest)
     }
 }

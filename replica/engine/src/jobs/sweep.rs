@@ -68,8 +68,10 @@ impl Sweep {
         match self {
             Sweep::Scan(retained) => {
                 let loose = retained.loose.clone();
-                let failed = |error| Swept { loose, error: Some(error), manifests_remain: true, ..Swept::default() };
-                scan(disk, retained).unwrap_or_else(failed)
+                match scan(disk, retained) {
+                    Ok(swept) => swept,
+                    Err(error) => Swept { loose, error: Some(error), manifests_remain: true, ..Swept::default() },
+                }
             }
             Sweep::Remove(mut rest) => {
                 let files = rest.split_off(rest.len().saturating_sub(CHUNKS_PER_JOB));
@@ -109,8 +111,11 @@ fn scan(disk: &impl Disk, retained: Retained) -> Result<Swept, SnapshotError> {
 
     // References are removed before their targets, so that a crash never leaves one dangling: first the inventory
     // entries, then the manifests, and the chunks in later jobs.
-    with_context("write", inventory::FILE, inventory::keep_only(disk, &manifests, !unused_manifests.is_empty()))?;
-    unused_manifests.iter().try_for_each(|file| with_context("remove", file, disk.remove(file)))?;
+    let will_remove = !unused_manifests.is_empty();
+    with_context("write", inventory::FILE, inventory::keep_only(disk, &manifests, will_remove))?;
+    for file in &unused_manifests {
+        with_context("remove", file, disk.remove(file))?;
+    }
     // On a full disk, `keep_only` removes the inventory instead of rewriting it.
     inventory::add(disk, manifests);
     Ok(Swept { rest, loose, ..Swept::default() })

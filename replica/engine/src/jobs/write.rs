@@ -88,14 +88,18 @@ impl SnapshotWrite {
     pub(super) fn step(mut self: Box<Self>, disk: &impl Disk) -> JobDone {
         let result = match try_reading(|| self.chunks.next()) {
             Ok(Some(bytes)) => self.add_chunk(disk, bytes).map(|()| JobDone::ChunkWritten(self)),
-            Ok(None) => write_chunks(disk, &self.group, self.reserve)
-                .and_then(|()| write_manifest(disk, self.manifest.file(), &self.manifest))
-                .map(|()| {
-                    JobDone::Taken(Snapshot::new(self.manifest), self.rebase.map_or_else(Vec::new, Rebase::finish))
-                }),
+            Ok(None) => self.finish(disk),
             Err(fault) => Err(fault.into()),
         };
         result.unwrap_or_else(JobDone::NotTaken)
+    }
+
+    fn finish(self, disk: &impl Disk) -> Result<JobDone, SnapshotError> {
+        write_chunks(disk, &self.group, self.reserve)?;
+        write_manifest(disk, self.manifest.file(), &self.manifest)?;
+        let snapshot = Snapshot::new(self.manifest);
+        let replacements = self.rebase.map(Rebase::finish).unwrap_or_default();
+        Ok(JobDone::Taken(snapshot, replacements))
     }
 
     fn add_chunk(&mut self, disk: &impl Disk, bytes: Bytes) -> Result<(), SnapshotError> {
@@ -104,7 +108,9 @@ impl SnapshotWrite {
         }
         let chunk = Chunk::of(&bytes);
         self.manifest.chunks.push(chunk);
-        self.rebase.iter_mut().for_each(|rebase| rebase.add(chunk.digest, &bytes));
+        if let Some(rebase) = &mut self.rebase {
+            rebase.add(chunk.digest, &bytes);
+        }
         planted::manifest_first(disk, &self.manifest);
 
         let exists = self.existing.iter().any(|snapshot| snapshot.has(chunk.digest));
@@ -117,6 +123,7 @@ impl SnapshotWrite {
             self.damaged.insert(chunk.digest);
             is_reusable = false;
         }
+        // A chunk that occurs twice in the state is written only once.
         if !is_reusable && self.written.insert(chunk.digest) {
             self.group.push((chunk.digest, bytes));
         }

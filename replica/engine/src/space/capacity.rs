@@ -38,12 +38,16 @@ impl ReplicaCapacity {
     pub(super) fn of(resources: &Resources, segment_bytes: u64, has_large_writes: bool) -> Self {
         let memory = resources.memory_bytes.unwrap_or(u64::MAX);
         let disk = if resources.disk_total_bytes == 0 { u64::MAX } else { resources.disk_total_bytes };
-        let by_disk = (disk.saturating_sub(LOG_SEGMENTS * segment_bytes) / 3).max(disk / 16);
-        let state_bytes = by_disk.min(memory.saturating_mul(STATE_PER_MEMORY_BYTE));
-        let table_bytes = match memory / MEMORY_PER_TABLE_BYTE {
-            by_memory if has_large_writes => by_memory,
-            by_memory => by_memory.min(disk / 12).min(TABLE_BYTES_MAX),
-        };
+        let unreserved = disk.saturating_sub(LOG_SEGMENTS * segment_bytes);
+        let by_disk = (unreserved / 3).max(disk / 16);
+        let by_memory = memory.saturating_mul(STATE_PER_MEMORY_BYTE);
+        let state_bytes = by_disk.min(by_memory);
+
+        // With large writes, the table's size depends on the memory alone: `ceiling_below_level_6` reads it from there.
+        let mut table_bytes = memory / MEMORY_PER_TABLE_BYTE;
+        if !has_large_writes {
+            table_bytes = table_bytes.min(disk / 12).min(TABLE_BYTES_MAX);
+        }
         ReplicaCapacity {
             state_bytes: (state_bytes / MIB * MIB).clamp(MIB, STATE_BYTES_MAX),
             table_bytes: (table_bytes / MIB * MIB).max(TABLE_BYTES_MIN),
@@ -54,7 +58,9 @@ impl ReplicaCapacity {
     /// Below that level, one request of a machine with large writes can hold the whole state in memory.
     pub(super) fn ceiling_below_level_6(&self, state: &Summary) -> Option<u64> {
         let memory = self.table_bytes.saturating_mul(MEMORY_PER_TABLE_BYTE);
-        (state.level < FeatureLevel::DEADLINES && state.stats.state_bytes >= memory / 4).then_some(memory / 3)
+        let is_below_level_6 = state.level < FeatureLevel::DEADLINES;
+        let is_near_ceiling = state.stats.state_bytes >= memory / 4;
+        (is_below_level_6 && is_near_ceiling).then_some(memory / 3)
     }
 
     pub(super) fn min(self, other: Self) -> Self {
@@ -66,10 +72,12 @@ impl ReplicaCapacity {
 
     /// Returns whether the state may soon reach this capacity. `pending_bytes` are the commands that are not applied.
     pub(super) fn is_near(&self, state: &Summary, pending_bytes: u64) -> bool {
-        let tables = state.stats.key_bytes.max(state.stats.reply_bytes);
-        state.stats.state_bytes + GROWTH_PER_LOG_BYTE * pending_bytes >= self.state_bytes / 2
-            || (self.table_bytes < TABLE_BYTES_USUAL && tables >= self.table_bytes / 2)
-            || (state.level >= FeatureLevel::CLOCKS && state.stats.key_bytes >= TABLE_BYTES_USUAL / 2)
+        let expected_bytes = state.stats.state_bytes + GROWTH_PER_LOG_BYTE * pending_bytes;
+        let is_state_near = expected_bytes >= self.state_bytes / 2;
+        let larger_table = state.stats.key_bytes.max(state.stats.reply_bytes);
+        let is_small_table_near = self.table_bytes < TABLE_BYTES_USUAL && larger_table >= self.table_bytes / 2;
+        let are_keys_near = state.level >= FeatureLevel::CLOCKS && state.stats.key_bytes >= TABLE_BYTES_USUAL / 2;
+        is_state_near || is_small_table_near || are_keys_near
     }
 
     /// Returns the first quota of a state of this size.
@@ -96,8 +104,9 @@ impl ReplicaCapacity {
         };
         // The size of some file systems changes all the time.
         let follow = |logged: u64, current: u64| {
-            let is_due = logged.abs_diff(current) > logged / 32 && (is_complete || current < logged);
-            if is_due { current } else { logged }
+            let is_significant = logged.abs_diff(current) > logged / 32;
+            let is_allowed = is_complete || current < logged;
+            if is_significant && is_allowed { current } else { logged }
         };
         Capacity {
             state_bytes: follow(logged.state_bytes, capacity),

@@ -95,14 +95,21 @@ impl DiskBudget {
         }
     }
 
+    /// Divides the space of one measurement, and updates the level.
+    ///
+    /// ```text
+    /// |<--------------- unused ---------------->|
+    /// | reserve | for_snapshot | writable_bytes |
+    ///           |<---------- usable ----------->|
+    /// ```
     pub fn assess(&mut self, now: Moment, resources: &Resources, storage: &Storage) -> Assessment {
         let segment = self.segment_bytes;
-        let (active, space) = storage.active_segment;
+        let (active, left_in_active) = storage.active_segment;
         // The engine assigns batches ahead of the log's writer.
         let promised = active.saturating_sub(resources.active_segment) * segment + storage.queued_bytes;
         let free_bytes = if resources.lacks_inodes() { 0 } else { resources.disk_free_bytes };
-        let unused = free_bytes.saturating_add(resources.spare_segments * segment + space);
-        let unused = unused.saturating_sub(promised);
+        let preallocated = resources.spare_segments * segment + left_in_active;
+        let unused = free_bytes.saturating_add(preallocated).saturating_sub(promised);
         let usable = unused.saturating_sub(RESERVE_SEGMENTS * segment);
 
         // A state within the capacity always gets the space for a whole snapshot. A larger one shares what there is with
@@ -112,7 +119,9 @@ impl DiskBudget {
         let writable_bytes = usable.saturating_sub(for_snapshot);
 
         let is_tight = usable < 2 * segment + storage.snapshot_bytes + storage.snapshot_bytes / 2;
-        let wants_snapshot = self.snapshot_would_help(now, storage) && is_tight;
+        // This call also tracks the snapshot attempts, so it must run even if the disk is not tight.
+        let would_help = self.snapshot_would_help(now, storage);
+        let wants_snapshot = would_help && is_tight;
         let is_writing_snapshot = storage.is_writing_snapshot;
         let awaits_snapshot = wants_snapshot || is_writing_snapshot;
         self.update_level(now, writable_bytes, unused, awaits_snapshot);
@@ -120,7 +129,10 @@ impl DiskBudget {
         // Reads and refused writes go through a Byzantine log, so they get a part of the reserve too. Small frames may
         // start the last segment, because a snapshot frees only full ones.
         let is_low = self.level > DiskLevel::Normal;
-        let kept = (free_bytes % segment).max(if awaits_snapshot { for_snapshot } else { 0 });
+        let too_small_for_segment = free_bytes % segment;
+        let for_awaited_snapshot = if awaits_snapshot { for_snapshot } else { 0 };
+        let kept = too_small_for_segment.max(for_awaited_snapshot);
+        // The space that large, small and freeing frames must leave unused, in that order.
         let floors = [for_snapshot + RESERVE_SEGMENTS * segment / 2, kept + segment / 2, kept + segment / 4];
         let bytes = floors.map(|floor| if is_low { unused.saturating_sub(floor) } else { writable_bytes });
         let for_frames = LogSpace { bytes, is_low, wants_snapshot, is_writing_snapshot };
@@ -128,24 +140,32 @@ impl DiskBudget {
     }
 
     fn update_level(&mut self, now: Moment, writable_bytes: u64, unused: u64, awaits_snapshot: bool) {
+        // A low disk must regain some space before it is normal again, so that the level does not flap.
         let enough = if self.level == DiskLevel::Normal { 1 } else { self.segment_bytes / 8 };
         if writable_bytes >= enough {
-            (self.level, self.waiting) = (DiskLevel::Normal, None);
+            self.level = DiskLevel::Normal;
+            self.waiting = None;
             return;
         }
+
         let (since, active_at) = self.waiting.get_or_insert((now, now));
         if awaits_snapshot {
             *active_at = now;
         }
-        if self.level > DiskLevel::Normal || now.since(*active_at) >= WAIT_IDLE || now.since(*since) >= WAIT_MAX {
+        let has_waited_enough = now.since(*active_at) >= WAIT_IDLE || now.since(*since) >= WAIT_MAX;
+        if self.level > DiskLevel::Normal || has_waited_enough {
             let is_critical = unused < RESERVE_SEGMENTS * self.segment_bytes / 2;
             self.level = if is_critical { DiskLevel::Critical } else { DiskLevel::Low };
         }
     }
 
+    /// Returns whether a new snapshot would free space. After an attempt that no quorum has agreed on, the answer is no
+    /// until the state has shrunk or a growing pause has passed.
     fn snapshot_would_help(&mut self, now: Moment, storage: &Storage) -> bool {
         let (height, attempt_bytes) = storage.last_attempt;
-        if std::mem::replace(&mut self.attempt, height) != height {
+        let is_new_attempt = height != self.attempt;
+        if is_new_attempt {
+            self.attempt = height;
             self.retry_at = now.plus(self.retry_pause);
             self.retry_pause = (2 * self.retry_pause).min(RETRY_PAUSE_MAX);
         }
@@ -156,8 +176,10 @@ impl DiskBudget {
         }
         let has_succeeded = storage.agreed >= height;
         if has_succeeded && height > Height::ZERO {
-            (self.stored_bytes, self.retry_pause) = (attempt_bytes, RETRY_PAUSE);
+            self.stored_bytes = attempt_bytes;
+            self.retry_pause = RETRY_PAUSE;
         }
+
         let has_shrunk = |before: u64| storage.snapshot_bytes + (before / 8).max(SHRINKAGE_MIN) <= before;
         let frees_space =
             storage.has_uncovered_segment || storage.run_bytes >= self.segment_bytes || has_shrunk(self.stored_bytes);

@@ -251,7 +251,8 @@ impl Space {
     }
 
     fn quorum_has_ample_space(&self, now: Moment, consensus: &impl ConsensusView) -> bool {
-        let ample = self.fresh_reports(now).filter(|(_, it)| it.writable_bytes >= AMPLE_SEGMENTS * self.segment_bytes);
+        let ample_bytes = AMPLE_SEGMENTS * self.segment_bytes;
+        let ample = self.fresh_reports(now).filter(|(_, report)| report.writable_bytes >= ample_bytes);
         consensus.is_quorum(&ample.map(|(slot, _)| slot).collect())
     }
 
@@ -299,15 +300,22 @@ impl Space {
         consensus: &impl ConsensusView,
     ) -> Plan {
         self.has_news = false;
-        let (mut level, mut has_space, mut snapshot) = (DiskLevel::Normal, true, false);
+
+        // The fullest disk decides, among those of the voters that the service waits for.
+        let mut level = DiskLevel::Normal;
+        let mut has_space = true;
+        let mut snapshot = false;
         let may_leave_behind = !self.left_behind.is_empty() && self.others_are_a_quorum(now, consensus);
         for (voter, report) in self.fresh_reports(now) {
+            // A wish from before the last snapshot command is about to be met by that command.
             snapshot |= report.wants_snapshot.is_some_and(|applied| applied >= self.snapshot_height);
-            if !(may_leave_behind && self.left_behind.contains(&voter)) {
+            let is_left_behind = may_leave_behind && self.left_behind.contains(&voter);
+            if !is_left_behind {
                 level = level.max(report.level);
                 has_space &= report.writable_bytes > self.recent.bytes_above(report.head);
             }
         }
+
         let unlogged = self.unlogged_admission(state, &supports_quotas, consensus);
         let admission = match level {
             DiskLevel::Normal if has_space => unlogged.unwrap_or(Admission::Open),
@@ -316,25 +324,41 @@ impl Space {
             DiskLevel::Low => Admission::Refuse(Refusals::Logged),
             DiskLevel::Critical => Admission::Refuse(Refusals::Unlogged),
         };
-        self.held_since = (admission == Admission::Hold).then(|| self.held_since.unwrap_or(now));
+        self.held_since = if admission == Admission::Hold { self.held_since.or(Some(now)) } else { None };
 
-        // Logging the first capacity raises the feature level, which rules out a rollback to the previous release.
-        let disk_low = level > DiskLevel::Normal;
-        let pending_bytes = queued_bytes + self.recent.bytes_above(state.applied);
-        let is_needed = |smallest: &ReplicaCapacity| {
-            state.level >= FeatureLevel::QUOTAS || disk_low || smallest.is_near(state, pending_bytes)
-        };
-        let logged = self.logged(state);
         // Older releases report a smaller table size. Using it would raise the level early, and so prevent a rollback.
         let current = self.reports.iter().filter(|(voter, _)| state.has_large_writes && has_level_6(**voter));
         let ceiling = current.filter_map(|(_, (_, report))| report.capacity.ceiling_below_level_6(state)).min();
-        let capacity = self
-            .smallest()
-            .filter(is_needed)
-            .map(|it| ReplicaCapacity { state_bytes: it.state_bytes.min(ceiling.unwrap_or(u64::MAX)), ..it })
-            .map(|smallest| smallest.to_log(logged, state.stats.state_bytes, self.knows_all(consensus), disk_low))
-            .filter(|capacity| Some(*capacity) != logged && supports_quotas());
+        let disk_low = level > DiskLevel::Normal;
+        let changed = self.changed_capacity(state, queued_bytes, ceiling, disk_low, consensus);
+        let capacity = if changed.is_some() && supports_quotas() { changed } else { None };
         Plan { admission, capacity, snapshot, needs_level_6: ceiling.is_some() }
+    }
+
+    /// Returns the capacity that the log should have, if it needs one and has another or none. `ceiling` limits the
+    /// size of the state further.
+    fn changed_capacity(
+        &self,
+        state: &Summary,
+        queued_bytes: u64,
+        ceiling: Option<u64>,
+        disk_low: bool,
+        consensus: &impl ConsensusView,
+    ) -> Option<Capacity> {
+        let mut smallest = self.smallest()?;
+        // Logging the first capacity raises the feature level, which rules out a rollback to the previous release.
+        let pending_bytes = queued_bytes + self.recent.bytes_above(state.applied);
+        let is_needed = state.level >= FeatureLevel::QUOTAS || disk_low || smallest.is_near(state, pending_bytes);
+        if !is_needed {
+            return None;
+        }
+
+        if let Some(ceiling) = ceiling {
+            smallest.state_bytes = smallest.state_bytes.min(ceiling);
+        }
+        let logged = self.logged(state);
+        let capacity = smallest.to_log(logged, state.stats.state_bytes, self.knows_all(consensus), disk_low);
+        if Some(capacity) == logged { None } else { Some(capacity) }
     }
 
     /// Returns the decision of the quota that the leader enforces itself, or `None` if it need not enforce one.
@@ -347,7 +371,10 @@ impl Space {
         let smallest = self.smallest()?;
         self.unlogged.observe(state, consensus.chain().head().height);
         let admission = self.unlogged.admission(smallest, state, self.recent.bytes_above(state.applied));
-        (admission != Admission::Open && !supports_quotas()).then_some(admission)
+        if admission == Admission::Open || supports_quotas() {
+            return None;
+        }
+        Some(admission)
     }
 
     /// Records the block that followed from a plan.
@@ -366,14 +393,19 @@ impl Space {
 
     /// Forgets this replica's proposals, because another leader may replace them.
     pub fn on_not_leader(&mut self) {
-        (self.proposed, self.snapshot_height, self.has_news) = (None, Height::ZERO, false);
+        self.proposed = None;
+        self.snapshot_height = Height::ZERO;
+        self.has_news = false;
         self.held_since = None;
     }
 
     pub fn usage(&self, state: &Summary, supports_quotas: bool) -> Usage {
-        let unlogged = |smallest: ReplicaCapacity| match supports_quotas {
-            true => smallest.first_quota_bytes(state.stats.state_bytes),
-            false => self.unlogged.bytes(smallest, state),
+        let unlogged = |smallest: ReplicaCapacity| {
+            if supports_quotas {
+                smallest.first_quota_bytes(state.stats.state_bytes)
+            } else {
+                self.unlogged.bytes(smallest, state)
+            }
         };
         Usage {
             quota_bytes: state.quota.bytes().or(self.smallest().map(unlogged)),
@@ -387,8 +419,10 @@ impl Space {
 
     /// Returns the newest capacity in the log, as far as this replica knows.
     fn logged(&self, state: &Summary) -> Option<Capacity> {
-        let in_flight = self.proposed.filter(|(height, _)| *height > state.applied);
-        in_flight.map(|(_, capacity)| capacity).or(state.quota.capacity)
+        match self.proposed {
+            Some((height, capacity)) if height > state.applied => Some(capacity),
+            _ => state.quota.capacity,
+        }
     }
 
     fn smallest(&self) -> Option<ReplicaCapacity> {

@@ -25,8 +25,9 @@ impl RecentBlocks {
 
     /// Returns the size of the remembered blocks above `height`.
     pub fn bytes_above(&self, height: Height) -> u64 {
-        let first = self.blocks.partition_point(|(block, ..)| *block <= height);
-        self.blocks.get(first).map_or(0, |(.., before)| self.total - before)
+        let first_above = self.blocks.partition_point(|(block, ..)| *block <= height);
+        let Some((.., total_before)) = self.blocks.get(first_above) else { return 0 };
+        self.total - total_before
     }
 
     /// Forgets the blocks that are older than `age` microseconds.

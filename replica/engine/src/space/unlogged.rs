@@ -31,9 +31,10 @@ impl UnloggedQuota {
             UnloggedQuota::Applying(height) => height.min(head),
             UnloggedQuota::Inherited(_) => return,
         };
-        *self = match state.applied >= inherited {
-            true => UnloggedQuota::Inherited(state.stats.state_bytes),
-            false => UnloggedQuota::Applying(inherited),
+        *self = if state.applied >= inherited {
+            UnloggedQuota::Inherited(state.stats.state_bytes)
+        } else {
+            UnloggedQuota::Applying(inherited)
         };
     }
 
@@ -45,10 +46,14 @@ impl UnloggedQuota {
 
     /// Decides on client writes. `in_flight_bytes` is the size of the blocks that are proposed but not applied.
     pub fn admission(self, capacity: ReplicaCapacity, state: &Summary, in_flight_bytes: u64) -> Admission {
-        match self.bytes(capacity, state).saturating_sub(state.stats.state_bytes) {
-            0 => Admission::Refuse(Refusals::Unsupported),
-            space if space <= GROWTH_PER_LOG_BYTE * in_flight_bytes => Admission::Hold,
-            _ => Admission::Open,
+        let space = self.bytes(capacity, state).saturating_sub(state.stats.state_bytes);
+        if space == 0 {
+            Admission::Refuse(Refusals::Unsupported)
+        } else if space <= GROWTH_PER_LOG_BYTE * in_flight_bytes {
+            // The blocks in flight may use up what is left.
+            Admission::Hold
+        } else {
+            Admission::Open
         }
     }
 }
