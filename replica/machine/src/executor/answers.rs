@@ -16,14 +16,21 @@ const SMALL_ANSWER_BYTES: u64 = 256;
 impl Run<'_> {
     /// Takes the answers of a worker that records no attempts. Returns a byte for each, which is 1 if it is settled.
     pub(super) fn take_untracked(&mut self, answers: &[Answer]) -> Bytes {
-        let mut take = |answer: &Answer| {
-            let Some((record, _)) = self.unanswered(&answer.destination, answer.key) else { return true };
-            self.system.stop_tracking();
-            self.conclude(&record, Ended { answer: answer.clone(), quiet_at: 0 })
-        };
-        answers.iter().map(|answer| u8::from(take(answer))).collect()
+        let mut settled = Vec::with_capacity(answers.len());
+        for answer in answers {
+            let is_settled = match self.unanswered(&answer.destination, answer.key) {
+                Some((record, _)) => {
+                    self.system.stop_tracking();
+                    self.conclude(&record, Ended { answer: answer.clone(), quiet_at: 0 })
+                }
+                None => true,
+            };
+            settled.push(u8::from(is_settled));
+        }
+        settled.into()
     }
 
+    /// Takes a worker's reports about its attempts, and returns the encoded reply to each.
     pub(super) fn take_reports(&mut self, reports: &[Report]) -> Bytes {
         let replies: Vec<Reply> = reports.iter().map(|report| self.take_report(report)).collect();
         Writer::encode(|out| out.list(&replies, Reply::write))
@@ -39,21 +46,19 @@ impl Run<'_> {
         match self.system.progress(&record, report, Stamp::of(&self.context)) {
             Progressed::Reply(reply) => reply,
             Progressed::Answer(ended) => {
-                if self.conclude(&record, *ended) {
-                    Reply::Done
-                } else {
-                    Reply::Again
-                }
+                let is_settled = self.conclude(&record, *ended);
+                if is_settled { Reply::Done } else { Reply::Again }
             }
         }
     }
 
     /// Cancels a message for an admin. Returns false if no such message lacks an answer.
     pub(super) fn cancel(&mut self, destination: &str, id: u64) -> Result<bool, Failure> {
-        let Some((record, _)) = self.system.message(destination, id).filter(|(_, state)| state.answer().is_none())
-        else {
+        let Some((record, state)) = self.system.message(destination, id) else { return Ok(false) };
+        if state.answer().is_some() {
             return Ok(false);
-        };
+        }
+
         if self.system.tracks_attempts() {
             let now = Stamp::of(&self.context);
             self.system.stop(&record, Stop::ByAdmin, 0, now);
@@ -71,25 +76,28 @@ impl Run<'_> {
         Ok(true)
     }
 
-    /// Runs the job of a message: it retries the handler, or passes on a held answer or the failure of a stopped message.
+    /// Runs the job of a message: it retries the handler, or passes on a held answer or the failure of a stopped
+    /// message.
     pub(super) fn continue_answer(&mut self, destination: &str, id: u64) -> Result<(), Failure> {
         let Some((record, state)) = self.system.message(destination, id) else { return Ok(()) };
-        let allowed_size = self.state_bytes() + state.answer().map_or(0, |answer| answer.bytes() as u64);
+        let answer_bytes = state.answer().map_or(0, |answer| answer.bytes() as u64);
+        let allowed_size = self.state_bytes() + answer_bytes;
         let ended = match state {
             MessageState::Answered(answer) => return self.handle_answer(&record, &answer, allowed_size),
-            MessageState::Held(answer) => Some(self.system.held(&record, answer)),
+            MessageState::Held(answer) => Some(self.system.held_answer(&record, answer)),
             _ => self.system.failure_of_stopped(&record, Stamp::of(&self.context)),
         };
-        match ended {
-            Some(ended) if self.system.may_handle(&ended) => self
-                .handle_answer(&record, &ended.answer, allowed_size)
-                .inspect_err(|_| self.system.keep_answer(&record, &ended.answer)),
-            Some(ended) => {
-                self.system.hold(&record, ended);
-                Ok(())
-            }
-            None => Ok(()),
+        let Some(ended) = ended else { return Ok(()) };
+
+        if !self.system.may_handle(&ended) {
+            self.system.hold(&record, ended);
+            return Ok(());
         }
+        let handled = self.handle_answer(&record, &ended.answer, allowed_size);
+        if handled.is_err() {
+            self.system.keep_answer(&record, &ended.answer);
+        }
+        handled
     }
 
     /// Returns the message with this key, unless it has an answer. Only its first answer counts.
@@ -110,11 +118,15 @@ impl Run<'_> {
         if !self.has_budget_for_answers() {
             return false;
         }
-        let (steps, bytes) = (self.tally.steps, self.tally.bytes);
+
+        let steps_before = self.tally.steps;
+        let bytes_before = self.tally.bytes;
         let handled = self.handle_answer(record, &ended.answer, self.state_bytes());
-        self.tally.answer_steps += self.tally.steps - steps;
-        self.tally.answer_bytes += self.tally.bytes - bytes;
+        self.tally.answer_steps += self.tally.steps - steps_before;
+        self.tally.answer_bytes += self.tally.bytes - bytes_before;
         let Err(failure) = handled else { return true };
+
+        // The handler has failed. The message's job retries it, provided that the answer can be kept.
         self.tally.failed_timers.push(FailedTimer { name: record.job().to_string().into(), key: None, failure });
         let fits = self.has_room_for(&ended.answer);
         if planted!("failed-answer-dropped") {
@@ -135,9 +147,12 @@ impl Run<'_> {
     /// An answer that is not kept exists only in the worker's memory, so answers may exceed the quota by a sixteenth.
     fn has_room_for(&self, answer: &Answer) -> bool {
         let limit = self.system.registers.quota.bytes().map_or(u64::MAX, |quota| quota.saturating_add(quota / 16));
-        answer.bytes() as u64 <= limit.saturating_sub(self.state_bytes()).max(SMALL_ANSWER_BYTES)
+        let free_bytes = limit.saturating_sub(self.state_bytes());
+        answer.bytes() as u64 <= free_bytes.max(SMALL_ANSWER_BYTES)
     }
 
+    /// Passes an answer to the machine, and removes the message if the handler succeeds.
+    ///
     /// The handler may use the space of the message, so that a backlog which has filled the quota can drain.
     fn handle_answer(&mut self, record: &Record, answer: &Answer, allowed_size: u64) -> Result<(), Failure> {
         self.call(allowed_size + record.bytes(), |instance, context, transaction| {

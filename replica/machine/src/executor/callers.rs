@@ -36,12 +36,14 @@ impl Batch<'_> {
         };
         if !is_current {
             self.callers.changes.push((self.work.len(), Caller::new(name, role)));
-            (self.callers.digest, self.callers.admitted) = (None, None);
+            self.callers.digest = None;
+            self.callers.admitted = None;
         }
     }
 }
 
 impl Callers {
+    /// Returns the digest of the current caller.
     fn digest(&mut self) -> Digest {
         let current = self.changes.last().map_or(&Caller::ANONYMOUS, |(_, caller)| caller);
         *self.digest.get_or_insert_with(|| current.digest())
@@ -71,6 +73,7 @@ impl Executor {
         }
         let verdict = self.filter_decoded(at, command, batch);
         if let Verdict::Decided(Outcome::SessionOpened { session }) = verdict {
+            // This claims the new session for its caller.
             self.admit(session, &mut batch.callers);
         }
         verdict
@@ -79,15 +82,17 @@ impl Executor {
     /// Returns whether the current caller may use a session, and claims it if it has no owner. Such a session is older
     /// than the application, so none of its replies depends on a caller. Evicting it would fail calls in an upgrade.
     fn admit(&mut self, session: SessionId, callers: &mut Callers) -> bool {
-        if callers.admitted != Some(session) {
-            match self.system.owner(session) {
-                Some(owner) if owner != callers.digest() => return false,
-                None if self.sessions.nonce(session).is_none() => return true,
-                None if callers.own_sessions => self.system.claim(session, callers.digest()),
-                _ => {}
-            }
-            callers.admitted = Some(session);
+        if callers.admitted == Some(session) {
+            return true;
         }
+        match self.system.owner(session) {
+            Some(owner) if owner != callers.digest() => return false,
+            // The session is not live, so the session table decides the outcome.
+            None if self.sessions.nonce(session).is_none() => return true,
+            None if callers.own_sessions => self.system.claim(session, callers.digest()),
+            _ => {}
+        }
+        callers.admitted = Some(session);
         true
     }
 }

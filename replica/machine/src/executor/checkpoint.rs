@@ -2,8 +2,8 @@
 //! the blocks since the last snapshot.
 //!
 //! It has the chunks of the head and of the sessions as in a snapshot, the layout of both stores, and the sums over the
-//! system tables. Only the replica that wrote it reads it, and a snapshot and the log can replace it. A release therefore
-//! ignores every format but its own.
+//! system tables. Only the replica that wrote it reads it, and a snapshot and the log can replace it. A release
+//! therefore ignores every format but its own.
 
 use std::sync::Arc;
 
@@ -35,19 +35,33 @@ impl Executor {
     /// Appends a checkpoint, or returns `None` if some of the state is only in memory.
     pub fn write_checkpoint(&self, sizes: ChunkSizes, out: &mut Writer) -> Option<()> {
         out.u16(FORMAT);
-        self.freeze().first_chunks(sizes).fold(&mut *out, |out, chunk| out.bytes(&chunk)).bytes(&[]);
-        self.stores().iter().try_for_each(|store| store.write_layout(out))?;
+        for chunk in self.freeze().first_chunks(sizes) {
+            out.bytes(&chunk);
+        }
+        // An empty chunk marks the end.
+        out.bytes(&[]);
+        for store in self.stores() {
+            store.write_layout(out)?;
+        }
         self.system.write_sums(out);
         Some(())
     }
 
     /// Opens a checkpoint whose checksum is right. Returns `None` if it has another format, or a file cannot be read.
     pub fn open_checkpoint(mut restoring: Restoring, mut reader: Reader, volume: &Arc<Volume>) -> Option<Self> {
-        reader.u16("checkpoint format").ok().filter(|format| *format == FORMAT)?;
-        while let Some(chunk) = Some(reader.bytes("chunk").ok()?).filter(|chunk| !chunk.is_empty()) {
+        if reader.u16("checkpoint format").ok()? != FORMAT {
+            return None;
+        }
+        loop {
+            let chunk = reader.bytes("chunk").ok()?;
+            if chunk.is_empty() {
+                break;
+            }
             restoring.chunk(chunk).ok()?;
         }
-        let executor = try_reading(|| restoring.finish_checkpoint(&mut reader, volume)).ok()?.ok()?;
-        reader.finish("checkpoint").ok().map(|()| executor)
+        // The outer error is a file that cannot be read, and the inner one is an invalid checkpoint.
+        let Ok(Ok(executor)) = try_reading(|| restoring.finish_checkpoint(&mut reader, volume)) else { return None };
+        reader.finish("checkpoint").ok()?;
+        Some(executor)
     }
 }

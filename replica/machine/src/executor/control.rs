@@ -33,6 +33,8 @@ impl From<Failure> for JobFailure {
 }
 
 impl Run<'_> {
+    /// Executes a control request, if the current caller may make it. Answers, reports and repairs have replies of
+    /// their own. The others reply with one byte, which is 0 if the request has found nothing to act on.
     pub(super) fn control(&mut self, control: &Control) -> Result<Bytes, Failure> {
         if !self.runs_code && control.needs_code() {
             return Err(FailureCode::Unsupported.into());
@@ -40,6 +42,7 @@ impl Run<'_> {
         if self.system.authority(&self.caller) < control.authority() {
             return Err(FailureCode::NotAuthorized.into());
         }
+
         let is_done = match control {
             Control::Answer(answers) => return Ok(self.take_untracked(answers)),
             Control::Report(reports) => return Ok(self.take_reports(reports)),
@@ -62,11 +65,7 @@ impl Run<'_> {
                 true
             }
             Control::Cancel(destination, id) => self.cancel(destination, *id)?,
-            Control::Discard(destination, id) => self.system.message(destination, *id).is_some_and(|(record, _)| {
-                self.system.remove_message(&record);
-                self.system.next_generation();
-                true
-            }),
+            Control::Discard(destination, id) => self.discard(destination, *id),
             Control::ForgetSender(stream) => self.system.forget_sender(*stream),
             Control::AssignSender(stream, caller) => {
                 self.system.assign_sender(*stream, *caller, self.context.log_time);
@@ -79,11 +78,25 @@ impl Run<'_> {
                     detail: "only a Byzantine service has a council".into(),
                 });
             }
-            Control::SetCouncil(council) => self.system.set_council(council).map(|()| true)?,
-            Control::Pass(proposal, approvals) => self.pass(proposal, approvals).map(|()| true)?,
+            Control::SetCouncil(council) => {
+                self.system.set_council(council)?;
+                true
+            }
+            Control::Pass(proposal, approvals) => {
+                self.pass(proposal, approvals)?;
+                true
+            }
             Control::CancelBackfill(name) => self.system.end_backfill(name),
         };
         Ok(vec![u8::from(is_done)].into())
+    }
+
+    /// Removes a message without telling the machine. Returns false if there is no such message.
+    fn discard(&mut self, destination: &str, id: u64) -> bool {
+        let Some((record, _)) = self.system.message(destination, id) else { return false };
+        self.system.remove_message(&record);
+        self.system.next_generation();
+        true
     }
 
     /// Tells the transaction what it needs in order to send messages.
@@ -95,58 +108,74 @@ impl Run<'_> {
     pub(super) fn run_job(&mut self, job: Job<'_>) -> Result<(), JobFailure> {
         match job {
             Job::Answer(destination, id) => Ok(self.continue_answer(destination, id)?),
-            Job::Backfill(name) => self.system.backfill(name).map_or(Ok(()), |progress| self.run_batch(name, progress)),
+            Job::Backfill(name) => match self.system.backfill(name) {
+                Some(progress) => self.run_backfill_batch(name, progress),
+                None => Ok(()),
+            },
             Job::Index(_, id) => self.run_index_batch(id),
         }
     }
 
+    /// Builds or removes the next part of an index.
+    ///
     /// The machine takes no part in this batch, so it is not a call. It may exceed the quota by its own size.
     fn run_index_batch(&mut self, id: u32) -> Result<(), JobFailure> {
-        if self.system.index(id).is_some_and(|index| matches!(index.state, State::Building(_))) {
-            if self.free_bytes() == 0 {
-                return Err(Failure::from(FailureCode::QuotaExceeded).into());
-            } else if self.system.registers.quota.is_disk_low() {
-                return Err(Failure::from(FailureCode::DiskFull).into());
-            }
+        let is_building = self.system.index(id).is_some_and(|index| matches!(index.state, State::Building(_)));
+        if is_building && self.free_bytes() == 0 {
+            return Err(Failure::from(FailureCode::QuotaExceeded).into());
         }
+        if is_building && self.system.registers.quota.is_disk_low() {
+            return Err(Failure::from(FailureCode::DiskFull).into());
+        }
+
         let mut indexes = self.system.lend_indexes(Phase::Serving);
         let advanced = indexes.advance(id, self.transaction.store());
         self.tally.steps += indexes.steps;
-        self.system.take_back(*indexes);
+        self.system.take_back_indexes(*indexes);
         advanced.map_err(|(key, failure)| JobFailure { key: Some(key), failure })?;
         self.system.schedule_indexes(|other| other == id);
         Ok(())
     }
 
     /// Converts the next keys of a backfill. Each has a call of its own, so no batch can be too large for the limits.
-    fn run_batch(&mut self, name: &str, mut progress: Progress) -> Result<(), JobFailure> {
-        let (timer, mut budget, mut result) = (Job::Backfill(name).timer(), None, Ok(()));
+    fn run_backfill_batch(&mut self, name: &str, mut progress: Progress) -> Result<(), JobFailure> {
+        let timer = Job::Backfill(name).timer();
+        let mut limits = None;
+        let mut result = Ok(());
         for _ in 0..BATCH_KEYS {
-            let start = progress.last.as_deref().map_or(Bound::Included(&*progress.prefix), Bound::Excluded);
+            let start = match progress.last.as_deref() {
+                Some(last) => Bound::Excluded(last),
+                None => Bound::Included(&*progress.prefix),
+            };
             let next = self.transaction.store().range(start, Bound::Unbounded).next();
             let next = next.filter(|(key, _)| key.starts_with(&progress.prefix)).map(|(_, value)| value.into_owned());
+
+            // After the last key, the handler gets one more call, which has no entry.
             let converted = self.call(self.state_bytes(), |instance, context, transaction| {
                 let entry = next.as_ref().map(|value| (value.key(), &**value));
                 instance.backfill(context, name, entry, transaction).map(|()| Bytes::new())
             });
-            match (converted, next) {
-                (Err(failure), next) => {
-                    result = Err(JobFailure { key: next.map(|value| Bytes::copy_from_slice(value.key())), failure });
-                }
-                // The handler has started the backfill again.
-                _ if self.system.has_timer(&timer) => return Ok(()),
-                (_, None) => {
-                    self.system.end_backfill(name);
-                    return Ok(());
-                }
-                (_, Some(value)) => {
-                    (progress.last, progress.keys) = (Some(Bytes::copy_from_slice(value.key())), progress.keys + 1);
-                }
+            if let Err(failure) = converted {
+                let key = next.map(|value| Bytes::copy_from_slice(value.key()));
+                result = Err(JobFailure { key, failure });
+                break;
             }
+            // The timer was removed when it fired, so it is set only if the handler has started the backfill again.
+            if self.system.has_timer(&timer) {
+                return Ok(());
+            }
+            let Some(value) = next else {
+                self.system.end_backfill(name);
+                return Ok(());
+            };
+            progress.last = Some(Bytes::copy_from_slice(value.key()));
+            progress.keys += 1;
+
             // The first call does not count, because it also pays for the instance.
-            let (steps, bytes) =
-                *budget.get_or_insert((self.tally.steps + BATCH_STEPS, self.tally.bytes + BATCH_BYTES));
-            if result.is_err() || self.tally.steps >= steps || self.tally.bytes >= bytes || self.is_half_full() {
+            let (steps_max, bytes_max) =
+                *limits.get_or_insert((self.tally.steps + BATCH_STEPS, self.tally.bytes + BATCH_BYTES));
+            let is_batch_full = self.tally.steps >= steps_max || self.tally.bytes >= bytes_max;
+            if is_batch_full || self.is_half_full() {
                 break;
             }
         }

@@ -47,16 +47,21 @@ impl Executor {
     }
 
     /// Fails if the council permits the activation of code that too few voters have compiled.
-    pub(super) fn check_compiled(&self, first: &Configuration, now: LogTime) -> Result<(), Failure> {
-        let (members, Compilation { voters, reported_at, .. }) =
-            (self.system.members(first), self.system.compilation());
-        let missing: Vec<_> = members.voters().keys().filter(|it| !voters.contains(it)).map(Slot::to_string).collect();
-        let waited = now.as_millis().saturating_sub(reported_at.as_millis()) / 1000;
-        let left = members.is_quorum(voters).then(|| COMPILE_GRACE_SECONDS.saturating_sub(waited));
-        if missing.is_empty() || left == Some(0) || self.system.permitted_code(now).is_none() {
+    pub(super) fn check_compiled(&self, first_members: &Configuration, now: LogTime) -> Result<(), Failure> {
+        let members = self.system.members(first_members);
+        let Compilation { voters: compiled, reported_at, .. } = self.system.compilation();
+        let missing: Vec<_> =
+            members.voters().keys().filter(|voter| !compiled.contains(voter)).map(Slot::to_string).collect();
+
+        // The grace period runs only once a quorum has compiled the code.
+        let seconds_waited = now.as_millis().saturating_sub(reported_at.as_millis()) / 1000;
+        let has_quorum = members.is_quorum(compiled);
+        let seconds_left = if has_quorum { Some(COMPILE_GRACE_SECONDS.saturating_sub(seconds_waited)) } else { None };
+        if missing.is_empty() || seconds_left == Some(0) || self.system.permitted_code(now).is_none() {
             return Ok(());
         }
-        let outlook = match left {
+
+        let outlook = match seconds_left {
             Some(seconds) => format!("the activation waits up to {seconds} s for that"),
             None => "if that lasts, check their logs and memory limits".to_owned(),
         };
@@ -72,22 +77,30 @@ impl Run<'_> {
         let (Some(council), Some(agenda)) = (self.system.council(), self.system.agenda()) else {
             return refuse("the service has no council".to_owned());
         };
-        let (number, next) = (proposal.number, agenda.passed + 1);
+
+        let number = proposal.number;
+        let next = agenda.passed + 1;
         if proposal.service != self.service && !planted!("foreign-proposal-passes") {
             return refuse(format!("the proposal is for service {}, not for {}", proposal.service, self.service));
-        } else if number < next && !planted!("proposal-replayed") {
+        }
+        if number < next && !planted!("proposal-replayed") {
             return refuse(format!("a proposal with the number {number} has passed already; the next is {next}"));
-        } else if number > next {
+        }
+        if number > next {
             return refuse(format!("the proposal has the number {number}, but the next is {next}"));
-        } else if self.context.log_time > proposal.expires && !planted!("expiry-ignored") {
+        }
+        if self.context.log_time > proposal.expires && !planted!("expiry-ignored") {
             return refuse("the proposal has expired".to_owned());
         }
+
+        // Each member counts once, however many of the approvals are its own.
         let mut named: Vec<(String, Approval)> = Vec::new();
         for approval in approvals {
             let Some(member) = council.member(&approval.key) else {
                 return refuse(format!("the key {} is not that of a member of the council", PublicKey(approval.key)));
             };
-            if named.iter().all(|(name, _)| *name != member.name) || planted!("approval-counted-twice") {
+            let is_new = named.iter().all(|(name, _)| *name != member.name);
+            if is_new || planted!("approval-counted-twice") {
                 named.push((member.name.clone(), *approval));
             }
         }
@@ -98,22 +111,21 @@ impl Run<'_> {
                 council.threshold()
             ));
         }
+
         // Signatures are slow to verify, and all clients wait for this thread. So each gets one failure in a block.
         if self.tally.forgers.contains(&self.caller) {
             return Err(FailureCode::Busy.into());
         }
-        let forged = forged_approval(&Ed25519::default(), proposal, approvals);
-        if let Some(member) = forged.and_then(|it| council.member(&it.key)).filter(|_| !planted!("approval-unverified"))
+        if let Some(forged) = forged_approval(&Ed25519::default(), proposal, approvals)
+            && let Some(member) = council.member(&forged.key)
+            && !planted!("approval-unverified")
         {
             self.tally.forgers.push(self.caller.clone());
             return refuse(format!("the approval of {} is not a signature on this proposal", member.name));
         }
-        self.system.put_resolution(&Resolution::new(
-            proposal.clone(),
-            named,
-            self.context.height,
-            self.context.log_time,
-        ));
+
+        let resolution = Resolution::new(proposal.clone(), named, self.context.height, self.context.log_time);
+        self.system.put_resolution(&resolution);
         Ok(())
     }
 }

@@ -26,9 +26,11 @@ impl Executor {
         if self.system.import().is_none() {
             return 0;
         }
-        let hash = Digest::of_parts(&[b"lockstep session offset", self.origin.service.as_bytes()]);
-        let hash = u32::from_le_bytes(*hash.as_bytes().first_chunk().expect("a digest has 32 bytes"));
-        (hash % (i32::MAX as u32 / INDEX_STRIDE) + 1) * INDEX_STRIDE
+        let digest = Digest::of_parts(&[b"lockstep session offset", self.origin.service.as_bytes()]);
+        let hash = u32::from_le_bytes(*digest.as_bytes().first_chunk().expect("a digest has 32 bytes"));
+        // The offset is never 0, which is that of a service without an import.
+        let offset_count = i32::MAX as u32 / INDEX_STRIDE;
+        (hash % offset_count + 1) * INDEX_STRIDE
     }
 
     /// Passes one command through the session table, and adds it to the batch if it must be executed.
@@ -45,10 +47,14 @@ impl Executor {
                 self.filter_owned(at, command, batch)
             }
             Ok(command) => self.filter_decoded(at, command, batch),
-            Err(_) => Control::decode(encoded).map_or(MALFORMED, |it| batch.push(Work::Control(Box::new(it)), None)),
+            Err(_) => match Control::decode(encoded) {
+                Ok(control) => batch.push(Work::Control(Box::new(control)), None),
+                Err(_) => MALFORMED,
+            },
         }
     }
 
+    /// Like [`Self::filter`], for a decoded command. It does not check who owns a session.
     #[inline]
     pub(super) fn filter_decoded<'a>(
         &mut self,
@@ -83,6 +89,7 @@ impl Executor {
                 Verdict::Decided(Outcome::SnapshotPoint { height: at.height })
             }
             Command::SetFeatureLevel { .. } => Verdict::Decided(Outcome::Replied { reply: Bytes::new() }),
+            // Only the first command of a block may be a tick.
             Command::Tick { elapsed } if at.index == batch.first_index => batch.push(Work::Tick { elapsed }, None),
             Command::UploadCode { upload, offset, bytes } => {
                 batch.push(Work::Upload { upload: Box::new(upload), offset, bytes }, None)
@@ -108,7 +115,9 @@ impl Executor {
 
     pub(super) fn open_session(&mut self, at: Position, nonce: [u8; 16], source: Option<Source>) -> Outcome {
         let outcome = self.sessions.open(at, nonce);
-        if let (Outcome::SessionOpened { session }, Some(source)) = (&outcome, source) {
+        if let Outcome::SessionOpened { session } = &outcome
+            && let Some(source) = source
+        {
             self.system.set_source(*session, source);
             self.sessions.set_source(*session, source);
         }
@@ -122,6 +131,7 @@ pub(super) struct Batch<'a> {
     /// The index in the position of the block's first command.
     pub first_index: u32,
     pub work: Vec<Work<'a>>,
+    /// The session and the sequence number of each work, if it has them.
     pub owners: Vec<Option<(SessionId, u64)>>,
     pub callers: Callers,
     /// The number of a resolution, and the index of the work that it permits.
@@ -145,8 +155,11 @@ impl<'a> Batch<'a> {
         Verdict::Execute
     }
 
+    /// Adds a request with an idempotency key.
     pub fn push_keyed(&mut self, key: &'a [u8], request: &'a [u8], owner: Option<(SessionId, u64)>) -> Verdict {
-        self.callers.key_sources.extend(self.callers.source.map(|source| (self.work.len(), source)));
+        if let Some(source) = self.callers.source {
+            self.callers.key_sources.push((self.work.len(), source));
+        }
         self.push(Work::Idempotent { key, request }, owner)
     }
 }
@@ -157,20 +170,32 @@ pub(super) fn command_indices(verdicts: &[Verdict], in_batch: &[usize]) -> Vec<u
     if in_batch.is_empty() {
         return Vec::new();
     }
+    // The batch has one work for each command with the verdict `Execute`.
     let executed = (0..verdicts.len()).filter(|index| matches!(verdicts[*index], Verdict::Execute));
-    executed.enumerate().filter(|(position, _)| in_batch.binary_search(position).is_ok()).map(|(_, it)| it).collect()
+    let mut indices = Vec::new();
+    for (batch_index, command_index) in executed.enumerate() {
+        if in_batch.binary_search(&batch_index).is_ok() {
+            indices.push(command_index);
+        }
+    }
+    indices
 }
 
 /// Combines the session table's verdicts with the results of the batch. Returns the outcome of each command, and the
 /// number of commands that were retries.
 pub(super) fn merge_outcomes(verdicts: Vec<Verdict>, results: Vec<Outcome>) -> (Vec<Outcome>, u32) {
-    if verdicts.len() == results.len() {
+    let were_all_executed = verdicts.len() == results.len();
+    if were_all_executed {
         return (results, 0);
     }
+
     // Copy the results that duplicates in this block need, before each result is moved into its own place.
     let repeated: Vec<Outcome> =
         verdicts.iter().filter_map(Verdict::batch_index).map(|batch_index| results[batch_index].clone()).collect();
-    let (mut results, mut repeated, mut retries) = (results.into_iter(), repeated.into_iter(), 0);
+
+    let mut results = results.into_iter();
+    let mut repeated = repeated.into_iter();
+    let mut retries = 0;
     let outcomes = verdicts.into_iter().map(|verdict| match verdict {
         Verdict::Execute => results.next().expect("one result for each executed command"),
         Verdict::Decided(outcome) => outcome,

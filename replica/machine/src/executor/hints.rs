@@ -38,18 +38,27 @@ impl Executor {
 
     /// Asks for shares of the session table once a client has lost its session while the table is at least half full.
     pub(super) fn note_lost_sessions(&mut self, verdicts: &[Verdict]) {
-        if self.system.level() < FeatureLevel::DEADLINES
-            && self.sessions.percent_used(self.quota().table_bytes()) >= 50
-            && verdicts.iter().any(|verdict| matches!(verdict, Verdict::Decided(Outcome::Evicted)))
-        {
+        if self.system.level() >= FeatureLevel::DEADLINES {
+            return;
+        }
+        let is_half_full = self.sessions.percent_used(self.quota().table_bytes()) >= 50;
+        if is_half_full && verdicts.iter().any(|verdict| matches!(verdict, Verdict::Decided(Outcome::Evicted))) {
             self.missed_level = FeatureLevel::DEADLINES;
         }
     }
 
+    /// Notes the feature level that would have served the calls of a block better.
     pub(super) fn note_missed_level(&mut self, instance: Option<&dyn Instance>, tally: &Tally) {
-        let for_timers = (!tally.failed_timers.is_empty()).then_some(FeatureLevel::CLOCKS);
-        let for_shares = tally.met_full_table.then_some(FeatureLevel::DEADLINES);
-        let missed = instance.map(Instance::wanted_level).max(for_timers).max(for_shares);
-        self.missed_level = self.missed_level.max(missed.unwrap_or_default());
+        if let Some(instance) = instance {
+            self.missed_level = self.missed_level.max(instance.wanted_level());
+        }
+        // From this level on, failing timers back off.
+        if !tally.failed_timers.is_empty() {
+            self.missed_level = self.missed_level.max(FeatureLevel::CLOCKS);
+        }
+        // From this level on, a full table of keys has a reserve, and only the quota bounds the timers.
+        if tally.met_full_table {
+            self.missed_level = self.missed_level.max(FeatureLevel::DEADLINES);
+        }
     }
 }

@@ -53,16 +53,14 @@ impl Executor {
 }
 
 impl Run<'_> {
+    /// Executes one step of an import. A step that was already executed succeeds without an effect.
     pub(super) fn import(&mut self, step: &ImportStep<&[u8]>) -> Outcome {
         let result = match (import_state(self.system, self.context.sequence), step) {
             (ImportState::RuledOut, _) => Err(ImportRefusal::HasData),
-            (ImportState::Possible, &ImportStep::Begin { source, parts, machine, state_bytes, registers }) => self
-                .begin(
-                    ImportProgress { source, parts_done: 0, parts, finished: false },
-                    machine,
-                    state_bytes,
-                    registers,
-                ),
+            (ImportState::Possible, &ImportStep::Begin { source, parts, machine, state_bytes, registers }) => {
+                let progress = ImportProgress { source, parts_done: 0, parts, finished: false };
+                self.begin(progress, machine, state_bytes, registers)
+            }
             (ImportState::Possible, _) => Err(ImportRefusal::Gap { parts_done: 0 }),
             (ImportState::Begun(progress), _) if progress.source != step.source() => Err(ImportRefusal::OtherImport),
             (ImportState::Begun(progress), _) if progress.finished => Ok(()),
@@ -74,6 +72,7 @@ impl Run<'_> {
                 refused => refused,
             },
         };
+
         let reply = match (result, self.system.import()) {
             (Err(refusal), _) => ImportReply::Refused(refusal),
             (Ok(()), Some(ImportProgress { finished: false, parts_done, .. })) => ImportReply::Accepted { parts_done },
@@ -82,6 +81,7 @@ impl Run<'_> {
         Outcome::Replied { reply: reply.encode() }
     }
 
+    /// Starts an import, if this service can hold the state that it announces.
     fn begin(
         &mut self,
         progress: ImportProgress,
@@ -94,7 +94,8 @@ impl Run<'_> {
         }
         let decoded = ExportedRegisters::decode(registers).map_err(|_| ImportRefusal::Malformed)?;
         let is_too_new = decoded.renumbers && self.system.level() < FeatureLevel::CLOCKS;
-        if is_too_new || (!self.runs_code && decoded.deployment != Deployment::default()) {
+        let has_unusable_code = !self.runs_code && decoded.deployment != Deployment::default();
+        if is_too_new || has_unusable_code {
             return Err(ImportRefusal::Malformed);
         }
         self.check_space(state_bytes)?;
@@ -107,22 +108,29 @@ impl Run<'_> {
         self.system.set_import_field(ImportField::StateBytes, &state_bytes.to_le_bytes());
         self.system.set_import_field(ImportField::Digest, first_digest(machine, state_bytes, registers).as_bytes());
         self.system.set_import_field(ImportField::Registers, registers);
-        (self.is_importing, self.tally.import_began) = (true, true);
+        self.is_importing = true;
+        self.tally.import_began = true;
         Ok(())
     }
 
+    /// Stores the records in the next part of the stream. A record may start in one part and end in a later one.
     fn part(&mut self, progress: ImportProgress, index: u64, part: &[u8]) -> Result<(), ImportRefusal> {
-        match index {
-            _ if index < progress.parts_done => return Ok(()),
-            _ if index >= progress.parts => return Err(ImportRefusal::Malformed),
-            _ if index > progress.parts_done => return Err(ImportRefusal::Gap { parts_done: progress.parts_done }),
-            _ => {}
+        if index < progress.parts_done {
+            return Ok(());
+        }
+        if index >= progress.parts {
+            return Err(ImportRefusal::Malformed);
+        }
+        if index > progress.parts_done {
+            return Err(ImportRefusal::Gap { parts_done: progress.parts_done });
         }
         // The quota may have become known or lower since the beginning.
         self.check_space(self.declared_bytes())?;
+
         let stream = Bytes::from([&self.system.import_field(ImportField::Partial), part].concat());
         let (records, partial) = split_records(stream);
-        if partial.len() >= RECORD_BYTES_MAX || self.state_bytes() > self.declared_bytes() || !self.accepts(&records) {
+        let is_too_large = partial.len() >= RECORD_BYTES_MAX || self.state_bytes() > self.declared_bytes();
+        if is_too_large || !self.accepts(&records) {
             return Err(ImportRefusal::Malformed);
         }
 
@@ -133,6 +141,7 @@ impl Run<'_> {
             }
         }
         self.transaction.commit();
+
         if let Some((kind, key, _)) = records.last() {
             self.system.set_import_field(ImportField::LastKey, &[&[*kind], &key[..]].concat());
         }
@@ -144,21 +153,30 @@ impl Run<'_> {
 
     /// Returns whether a snapshot could hold these records. They must ascend, so that no key is counted twice.
     fn accepts(&self, records: &[Record]) -> bool {
-        let last = self.system.import_field(ImportField::LastKey);
-        let mut last = last.split_first().map(|(kind, key)| (*kind, key));
-        records.iter().all(|(kind, key, value)| {
-            let ascends = last.replace((*kind, key)).is_none_or(|last| last < (*kind, key));
-            let fits = key.len() <= Store::KEY_BYTES_MAX && 9 + key.len() + value.len() <= RECORD_BYTES_MAX;
+        let last_key = self.system.import_field(ImportField::LastKey);
+        let mut previous = last_key.split_first().map(|(kind, key)| (*kind, key));
+        for (kind, key, value) in records {
+            let current = (*kind, &key[..]);
+            let ascends = previous.is_none_or(|previous| previous < current);
+            previous = Some(current);
+
+            // A record has its first byte, and four bytes for each of the two lengths.
+            let record_bytes = 9 + key.len() + value.len();
+            let fits = key.len() <= Store::KEY_BYTES_MAX && record_bytes <= RECORD_BYTES_MAX;
             let is_valid = match *kind {
                 STORE if self.machine.level_of(key) > self.system.level() => false,
                 STORE => value.len() <= Store::VALUE_BYTES_MAX && self.machine.check(key, value).is_ok(),
                 SYSTEM => self.system.accepts_entry(key, value),
                 _ => false,
             };
-            ascends && fits && is_valid
-        })
+            if !(ascends && fits && is_valid) {
+                return false;
+            }
+        }
+        true
     }
 
+    /// Checks that the whole state has arrived, and lets the imported registers take effect.
     fn finish(&mut self, progress: ImportProgress) -> Result<(), ImportRefusal> {
         if progress.parts_done < progress.parts {
             return Err(ImportRefusal::Gap { parts_done: progress.parts_done });
@@ -168,17 +186,21 @@ impl Run<'_> {
         }
         let is_whole =
             self.system.import_field(ImportField::Partial).is_empty() && self.state_bytes() == self.declared_bytes();
-        let registers = ExportedRegisters::decode(&self.system.import_field(ImportField::Registers)).ok();
-        let ExportedRegisters { executed, clock, last_key, deployment, renumbers, last_event: _ } = registers
-            .filter(|registers| is_whole && self.system.has_code_of(&registers.deployment))
-            .ok_or(ImportRefusal::Malformed)?;
+        let encoded = self.system.import_field(ImportField::Registers);
+        let imported = ExportedRegisters::decode(&encoded).map_err(|_| ImportRefusal::Malformed)?;
+        if !is_whole || !self.system.has_code_of(&imported.deployment) {
+            return Err(ImportRefusal::Malformed);
+        }
 
+        let ExportedRegisters { executed, clock, last_key, deployment, renumbers, last_event: _ } = imported;
         if renumbers {
             self.skip_numbers(clock)?;
         }
         self.context.sequence = executed;
         let registers = &mut self.system.registers;
-        (registers.clock, registers.last_key, registers.deployment) = (clock, last_key, deployment);
+        registers.clock = clock;
+        registers.last_key = last_key;
+        registers.deployment = deployment;
         self.system.count_imported_holdings();
         self.system.set_import(ImportProgress { finished: true, ..progress });
         Ok(())
@@ -192,7 +214,8 @@ impl Run<'_> {
         let own_clock = std::mem::replace(&mut self.system.registers.clock, clock);
         self.transaction.begin(Transaction::WRITE_BYTES_MAX);
         let skipped = self.machine.skip_numbers(&skip, &mut self.transaction);
-        if skipped.and_then(|()| self.system.commit(self.transaction.effects(), time)).is_err() {
+        let committed = skipped.and_then(|()| self.system.commit(self.transaction.effects(), time));
+        if committed.is_err() {
             self.transaction.roll_back();
             self.system.registers.clock = own_clock;
             return Err(ImportRefusal::Malformed);
@@ -215,6 +238,7 @@ impl Run<'_> {
         }
     }
 
+    /// Returns the size of the state that the first step has announced.
     fn declared_bytes(&self) -> u64 {
         Reader::new(self.system.import_field(ImportField::StateBytes)).u64("state size").unwrap_or_default()
     }
@@ -232,7 +256,8 @@ impl Run<'_> {
 fn number_after_restore(newest: u64, time: LogTime) -> u64 {
     const START_OF_2026_MS: u64 = 1_767_225_600_000;
     const DISTANCE_MIN: u64 = 1_000_000_000;
-    let by_time = time.as_millis().saturating_sub(START_OF_2026_MS).saturating_mul(100).saturating_add(DISTANCE_MIN);
+    let elapsed_ms = time.as_millis().saturating_sub(START_OF_2026_MS);
+    let by_time = elapsed_ms.saturating_mul(100).saturating_add(DISTANCE_MIN);
     // The state is ahead if a clock was wrong, or if its numbers come from another system.
     let number = if by_time > newest { by_time } else { newest.saturating_add(by_time) };
     number.min(COUNT_MAX / 2).max(newest)
@@ -243,10 +268,13 @@ fn split_records(stream: Bytes) -> (Vec<Record>, Bytes) {
     let read = |reader: &mut Reader| -> Result<Record, DecodeError> {
         Ok((reader.u8("record")?, reader.bytes("key")?, reader.bytes("value")?))
     };
-    let (mut records, mut reader, mut rest) = (Vec::new(), Reader::new(stream.clone()), stream.len());
+    let mut records = Vec::new();
+    let mut reader = Reader::new(stream.clone());
+    // The reader may consume a part of the incomplete record, so its final position is of no use.
+    let mut complete_bytes = 0;
     while let Ok(record) = read(&mut reader) {
         records.push(record);
-        rest = reader.remaining();
+        complete_bytes = stream.len() - reader.remaining();
     }
-    (records, stream.slice(stream.len() - rest..))
+    (records, stream.slice(complete_bytes..))
 }

@@ -212,7 +212,10 @@ impl Executor {
         store: Store,
         system: System,
     ) -> Self {
-        system.session_sources().for_each(|(session, source)| sessions.set_source(session, source));
+        // A snapshot has the sources of the sessions only in the system store.
+        for (session, source) in system.session_sources() {
+            sessions.set_source(session, source);
+        }
         let Head { origin, applied, digest, since_point, counters, .. } = head;
         Executor {
             machine,
@@ -283,21 +286,25 @@ impl Executor {
         if self.scratch.is_some() {
             self.spill_to_scratch();
         }
-        if let Some((admin, first)) = self.origin.byzantine.clone() {
-            return self.apply_signed(admin, &first, header, hash, commands);
+        if let Some((admin, first_members)) = self.origin.byzantine.clone() {
+            return self.apply_signed(admin, &first_members, header, hash, commands);
         }
+
+        // Only this step can return an error, so it comes before any change.
         let instances = self.instances_for(commands)?;
         self.system.store.begin();
 
         // Filter the commands through the session table.
         let mut batch = Batch::new(self.first_index(), commands.len());
         batch.callers.own_sessions = instances.has_application();
-        let verdicts: Vec<Verdict> = (batch.first_index..)
-            .zip(commands)
+        let indexed_commands = (batch.first_index..).zip(commands);
+        let verdicts: Vec<Verdict> = indexed_commands
             .map(|(index, command)| {
-                self.filter(Position { height: header.height, index }, command.as_ref(), &mut batch)
+                let position = Position { height: header.height, index };
+                self.filter(position, command.as_ref(), &mut batch)
             })
             .collect();
+
         Ok(self.finish_block(header, hash, instances, batch, verdicts, commands))
     }
 
@@ -312,6 +319,7 @@ impl Executor {
         commands: &[impl AsRef<[u8]>],
     ) -> Applied {
         let (results, tally) = self.execute(header, hash, instances, &batch.work, batch.callers);
+        // A request that the council has permitted counts as done only if it has succeeded.
         if let Some((resolution, index)) = batch.step
             && matches!(results[index], Outcome::Replied { .. })
         {
@@ -321,26 +329,31 @@ impl Executor {
 
         // Cache the results, then evict. Evicting earlier would change how later commands of this block are filtered.
         let executed: Vec<(SessionId, u64)> = batch.owners.iter().flatten().copied().collect();
-        let owned = batch.owners.iter().zip(&results).filter(|(owner, _)| owner.is_some());
-        self.sessions.record(&executed, owned.map(|(_, result)| result));
+        let results_in_sessions =
+            batch.owners.iter().zip(&results).filter(|(owner, _)| owner.is_some()).map(|(_, result)| result);
+        self.sessions.record(&executed, results_in_sessions);
         // The ids of the sessions from before an import lack its offset.
         let evicted = if tally.import_began {
             self.sessions.evict_all()
         } else {
             self.sessions.evict(self.quota().table_bytes())
         };
-
         if self.system.knows_sessions() {
-            evicted.iter().for_each(|session| self.system.forget_session(*session));
+            for session in &evicted {
+                self.system.forget_session(*session);
+            }
             self.system.store.commit();
         }
+
+        // Give each command its outcome, whether the session table or the execution has decided it.
         if self.is_byzantine() {
             signed::limit_duplicates(&mut verdicts, &results);
         }
         self.note_lost_sessions(&verdicts);
         let recalled = command_indices(&verdicts, &tally.recalled);
-        let (outcomes, cached) = merge_outcomes(verdicts, results);
-        let answered_from_table = cached + tally.recalled.len() as u32;
+        let (outcomes, retries) = merge_outcomes(verdicts, results);
+        let answered_from_table = retries + tally.recalled.len() as u32;
+
         self.counters.answered_from_table += u64::from(answered_from_table);
         self.counters.evictions += evicted.len() as u64;
         self.digest = digest::next(self.digest, hash, self.store.writes(), &outcomes, &evicted, &self.system);
@@ -358,11 +371,12 @@ impl Executor {
                 Ok(Command::SetFeatureLevel { level }) => check_level(level)?,
                 Ok(Command::ActivateCode { id, limits, expected_version }) => {
                     // An outdated activation never runs, so it must not wait for its code.
-                    if (expected_version >= self.system.registers.deployment.version || planted!("stale-activation"))
-                        && let Some(code) = self.system.code(id, limits)
-                    {
+                    let may_run =
+                        expected_version >= self.system.registers.deployment.version || planted!("stale-activation");
+                    if may_run && let Some(code) = self.system.code(id, limits) {
                         let activation = Activation { id, limits, expected_version };
-                        instances.incoming.push((activation, self.machine.instantiate(Some(&code))?));
+                        let instance = self.machine.instantiate(Some(&code))?;
+                        instances.incoming.push((activation, instance));
                     }
                 }
                 _ => {}
@@ -373,10 +387,11 @@ impl Executor {
 
     /// Creates an instance of the active code, or returns `None` if the machine needs code and has none.
     fn active_instance(&self) -> Result<Option<Box<dyn Instance>>, Unavailable> {
-        match self.system.active_code() {
-            None if self.machine.runs_code() => Ok(None),
-            code => self.machine.instantiate(code.as_ref()).map(Some),
+        let code = self.system.active_code();
+        if code.is_none() && self.machine.runs_code() {
+            return Ok(None);
         }
+        self.machine.instantiate(code.as_ref()).map(Some)
     }
 
     /// Returns the context of the last call.
@@ -407,9 +422,11 @@ impl Executor {
         self.store.begin();
         let state_bytes = self.state_bytes();
         self.system.begin_block(state_bytes);
-        let is_bounded = self.system.level() >= FeatureLevel::DEADLINES;
+
+        // The transaction owns the store until the end of the block.
         let mut transaction = Transaction::open(std::mem::take(&mut self.store));
-        transaction.block_memory = self.quota().block_memory(state_bytes).filter(|_| is_bounded);
+        let bounds_memory = self.system.level() >= FeatureLevel::DEADLINES;
+        transaction.block_memory = if bounds_memory { self.quota().block_memory(state_bytes) } else { None };
         let mut run = Run {
             instances,
             machine: &*self.machine,
@@ -426,10 +443,12 @@ impl Executor {
             tally: Tally::default(),
         };
         let results = run.execute(work, callers.changes);
+
         let Run { context, transaction, tally, instances, .. } = run;
         self.note_missed_level(instances.active.as_deref(), &tally);
         self.store = transaction.close();
         self.counters.executed = context.sequence;
+        // At the base level, the system state must stay empty, because it is neither stored nor hashed.
         if self.system.level() > FeatureLevel::BASE {
             self.system.registers.log_time = header.log_time;
             self.system.end_block(self.state_bytes());
@@ -441,16 +460,24 @@ impl Executor {
     /// Adds the size and the work of a block to the snapshot interval, and returns true if the block is a snapshot
     /// point.
     fn count_toward_snapshot(&mut self, commands: &[impl AsRef<[u8]>], outcomes: &[Outcome], steps: u64) -> bool {
-        let body = 4 + commands.iter().map(|command| 4 + command.as_ref().len()).sum::<usize>();
+        // The body has four bytes for the number of commands, and four for the length of each.
+        let body_bytes = 4 + commands.iter().map(|command| 4 + command.as_ref().len()).sum::<usize>();
+        let block_bytes = (HEADER_BYTES_MAX + body_bytes) as u64;
+
         let interval = self.snapshot_interval();
-        // A restart repeats the steps, so they fill a longer interval as soon as they would the shortest.
-        let stretch = if interval > self.origin.snapshot_bytes { interval / self.origin.snapshot_bytes } else { 1 };
-        let work = steps / STEPS_PER_LOG_BYTE * stretch;
-        let least = if interval > self.origin.snapshot_bytes { interval / INTERVAL_BLOCKS_MAX } else { 0 };
-        let sum = self.since_point.saturating_add(least.max((HEADER_BYTES_MAX + body) as u64 + work));
-        let requested = outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
-        let is_point = requested || sum >= interval;
-        self.since_point = if is_point { 0 } else { sum };
+        let base_interval = self.origin.snapshot_bytes;
+        let is_stretched = interval > base_interval;
+        // A restart repeats the steps, so they fill a stretched interval as soon as they would fill the base interval.
+        let stretch = if is_stretched { interval / base_interval } else { 1 };
+        let work_bytes = steps / STEPS_PER_LOG_BYTE * stretch;
+        // Even empty blocks take memory, so each counts for enough to bound their number in a stretched interval.
+        let counted_bytes_min = if is_stretched { interval / INTERVAL_BLOCKS_MAX } else { 0 };
+        let counted_bytes = counted_bytes_min.max(block_bytes + work_bytes);
+
+        let since_point = self.since_point.saturating_add(counted_bytes);
+        let is_requested = outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
+        let is_point = is_requested || since_point >= interval;
+        self.since_point = if is_point { 0 } else { since_point };
         is_point
     }
 
@@ -464,7 +491,8 @@ impl Executor {
         if !self.origin.stretches_interval(self.system.level()) {
             return base;
         }
-        base.max(self.stores().iter().map(|store| store.encoded_bytes()).sum::<u64>() / 100 * INTERVAL_PERCENT)
+        let encoded_bytes: u64 = self.stores().iter().map(|store| store.encoded_bytes()).sum();
+        base.max(encoded_bytes / 100 * INTERVAL_PERCENT)
     }
 
     /// Returns the state machine.

@@ -64,24 +64,32 @@ impl Run<'_> {
         index: usize,
         reads: &mut Reads<'a>,
     ) -> Outcome {
-        if self.system.level() >= FeatureLevel::CLOCKS {
+        let has_own_budget = self.system.level() >= FeatureLevel::CLOCKS;
+        if has_own_budget {
             if !reads.used.is_half_of_a_block() {
                 return self.serve(read, &mut reads.used);
             }
+            // The end of the block replaces the outcome, if its half of the budget reaches this read.
             reads.postponed.push((freshness, index, read, self.caller.clone()));
-        } else if !self.is_full() {
-            let mut shared = Cost { steps: self.tally.steps, bytes: self.tally.bytes };
-            let outcome = self.serve(read, &mut shared);
-            (self.tally.steps, self.tally.bytes) = (shared.steps, shared.bytes);
-            return outcome;
+            return Outcome::Failed { failure: FailureCode::Busy.into() };
         }
-        Outcome::Failed { failure: FailureCode::Busy.into() }
+
+        if self.is_full() {
+            return Outcome::Failed { failure: FailureCode::Busy.into() };
+        }
+        let mut block_cost = Cost { steps: self.tally.steps, bytes: self.tally.bytes };
+        let outcome = self.serve(read, &mut block_cost);
+        self.tally.steps = block_cost.steps;
+        self.tally.bytes = block_cost.bytes;
+        outcome
     }
 
     /// Serves postponed reads, and adds the steps of all reads to those of the block.
     pub(super) fn finish_reads(&mut self, Reads { used, mut postponed }: Reads<'_>, outcomes: &mut [Outcome]) {
+        // An import may have begun since a read was postponed.
         postponed.retain(|(_, _, read, _)| !(self.is_importing && read.uses_machine()));
         postponed.sort_by_key(|(freshness, ..)| Reverse(*freshness));
+
         let mut cost = Cost::default();
         for (_, index, read, caller) in postponed {
             if cost.is_half_of_a_block() {
@@ -93,6 +101,7 @@ impl Run<'_> {
         self.tally.steps = self.tally.steps.saturating_add(used.steps).saturating_add(cost.steps);
     }
 
+    /// Executes a read, and adds its steps and the size of its reply to `cost`.
     fn serve(&mut self, read: Read<'_>, cost: &mut Cost) -> Outcome {
         self.transaction.store_mut().indexes = self.system.share_indexes();
         let result = match read {
@@ -125,9 +134,10 @@ impl Run<'_> {
     fn query(&mut self, request: &[u8], cost: &mut Cost) -> Result<Bytes, Failure> {
         self.admit(Kind::Query, request)?;
         let instance = self.instances.active.as_deref_mut().ok_or(FailureCode::NoCode)?;
-        let steps = instance.steps();
+        let steps_before = instance.steps();
         let result = instance.query(&self.context, request, self.transaction.store());
-        cost.steps = cost.steps.saturating_add(instance.steps().saturating_sub(steps));
+        let steps = instance.steps().saturating_sub(steps_before);
+        cost.steps = cost.steps.saturating_add(steps);
         result
     }
 }

@@ -57,12 +57,17 @@ impl QueryState {
 impl Executor {
     /// Captures the state at [`Executor::applied`] without copying it. Writes are slower until it is dropped.
     pub fn query_state(&self) -> QueryState {
-        let code = try_reading(|| match self.system.active_code() {
-            _ if self.system.is_importing() => Err(FailureCode::Busy),
-            None if self.machine.runs_code() => Err(FailureCode::NoCode),
-            code => Ok(code),
+        let code = try_reading(|| {
+            let code = self.system.active_code();
+            if self.system.is_importing() {
+                return Err(FailureCode::Busy);
+            }
+            if code.is_none() && self.machine.runs_code() {
+                return Err(FailureCode::NoCode);
+            }
+            Ok(code)
         });
-        let view = self.machine.runs_code().then(|| Box::new(self.view()));
+        let view = if self.machine.runs_code() { Some(Box::new(self.view())) } else { None };
         let mut store = self.store.share();
         store.indexes = self.system.share_indexes();
         QueryState { machine: Arc::clone(&self.machine), code, context: self.context(), store, view }
@@ -131,7 +136,8 @@ impl StateReader {
     /// # Errors
     /// The machine is a built-in one, or an import is running.
     pub fn inspect(&self, inspection: &Inspection) -> Result<Bytes, Failure> {
-        self.view.as_ref().ok_or(FailureCode::Unsupported)?.inspect(inspection, &self.store)
+        let view = self.view.as_ref().ok_or(FailureCode::Unsupported)?;
+        view.inspect(inspection, &self.store)
     }
 
     /// Announces up to [`Store::PREFETCH_BATCH`] upcoming queries, so that their cache misses overlap.

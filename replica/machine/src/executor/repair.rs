@@ -22,6 +22,7 @@ const KEY_PREFIX: &[u8] = b"\xffrepair ";
 const DIGEST: Digest = Digest::from_bytes([0xff; 32]);
 
 impl Run<'_> {
+    /// Executes a repair, or returns the result that it had under this nonce before.
     pub(super) fn repair(&mut self, nonce: &[u8; 16], repair: &Repair) -> Result<Bytes, Failure> {
         let key = [KEY_PREFIX, nonce].concat();
         match self.system.recall(&key, [DIGEST; 2]) {
@@ -29,14 +30,21 @@ impl Run<'_> {
             Recall::Executed(Outcome::Failed { failure }) | Recall::Refused(failure) => return Err(failure),
             Recall::Executed(_) | Recall::New => {}
         }
-        let (repair, before) = (self.narrow(repair), self.context.sequence);
+
+        let repair = self.narrow(repair);
+        let sequence_before = self.context.sequence;
         let result = self.call_in(Phase::Repairing, self.state_bytes(), |instance, context, transaction| {
             instance.repair(context, &repair, transaction)
         });
-        if let (Ok(_), Repair::RetryMessages(destination, ids)) = (&result, &repair) {
+        // A transaction cannot retry messages, so the call has only counted them.
+        if result.is_ok()
+            && let Repair::RetryMessages(destination, ids) = &repair
+        {
             self.system.retry_messages(destination, ids);
         }
-        if self.context.sequence != before {
+
+        let was_called = self.context.sequence != sequence_before;
+        if was_called {
             // Clients that have filled the table must not keep an admin from repairing.
             self.system.make_space_for_key();
             self.system.remember(&key, DIGEST, &result.clone().into(), None);
@@ -46,39 +54,49 @@ impl Run<'_> {
 
     /// Leaves out the timers, schedules and messages to which a repair does not apply.
     fn narrow(&self, repair: &Repair) -> Repair {
-        let timers = |names: &[Bytes], is_kept: &dyn Fn(&Bytes, u8) -> bool| {
-            let names = BTreeSet::from_iter(names).into_iter();
-            names.filter(|name| self.system.failures(name).is_some_and(|count| is_kept(name, count))).cloned().collect()
-        };
         match repair {
             // A job without its timer would never run again.
             Repair::CancelTimers(names, selection) => {
-                let is_kept = |name: &Bytes, failures| {
+                let is_selected = |name: &Bytes, failures| {
                     (*selection == Selection::All || failures > 0) && self.system.job(name).is_none()
                 };
-                Repair::CancelTimers(timers(names, &is_kept), *selection)
+                Repair::CancelTimers(self.select_timers(names, is_selected), *selection)
             }
-            Repair::RetryTimers(names) => Repair::RetryTimers(timers(names, &|_, failures| failures > 0)),
+            Repair::RetryTimers(names) => Repair::RetryTimers(self.select_timers(names, |_, failures| failures > 0)),
             Repair::RetryMessages(destination, ids) => {
-                let may_go = |id: &u64| {
-                    self.system
-                        .message(destination, *id)
-                        .is_some_and(|(_, state)| matches!(state, MessageState::Ready(_) | MessageState::Answered(_)))
+                let can_be_retried = |id: &u64| {
+                    let message = self.system.message(destination, *id);
+                    matches!(message, Some((_, MessageState::Ready(_) | MessageState::Answered(_))))
                 };
-                let ids: BTreeSet<u64> = ids.iter().copied().filter(may_go).collect();
+                let ids: BTreeSet<u64> = ids.iter().copied().filter(can_be_retried).collect();
                 Repair::RetryMessages(destination.clone(), ids.into_iter().collect())
             }
             Repair::CancelSchedules(names) => {
-                let set =
-                    BTreeSet::from_iter(names).into_iter().filter(|name| self.system.find_schedule(name).is_some());
-                Repair::CancelSchedules(set.cloned().collect())
+                let distinct = BTreeSet::from_iter(names);
+                let existing = distinct.into_iter().filter(|name| self.system.find_schedule(name).is_some());
+                Repair::CancelSchedules(existing.cloned().collect())
             }
             repair => repair.clone(),
         }
     }
+
+    /// Returns the sorted and distinct names of the timers that are set and that `is_selected` accepts. It gets the
+    /// name of a timer, and how often its handler has failed in a row.
+    fn select_timers(&self, names: &[Bytes], is_selected: impl Fn(&Bytes, u8) -> bool) -> Vec<Bytes> {
+        let mut selected = Vec::new();
+        for name in BTreeSet::from_iter(names) {
+            if let Some(failures) = self.system.failures(name)
+                && is_selected(name, failures)
+            {
+                selected.push(name.clone());
+            }
+        }
+        selected
+    }
 }
 
-/// Makes the changes of a repair that has been narrowed, as far as a transaction can.
+/// Makes the changes of a repair that has been narrowed, as far as a transaction can. The reply is the number of
+/// the items that it affects, in decimal.
 pub(crate) fn apply(repair: &Repair, transaction: &mut Transaction) -> Result<Bytes, Failure> {
     let count = match repair {
         Repair::Write(key, guard, value) => {
@@ -87,18 +105,33 @@ pub(crate) fn apply(repair: &Repair, transaction: &mut Transaction) -> Result<By
                 return Err(Failure::rejected(Guard::FAILED));
             }
             match value {
-                Some(value) => transaction.put(key, value).map(|()| 1)?,
-                None => transaction.delete(key)?.into(),
+                Some(value) => {
+                    transaction.put(key, value)?;
+                    1
+                }
+                None => {
+                    let existed = transaction.delete(key)?;
+                    if existed { 1 } else { 0 }
+                }
             }
         }
         Repair::CancelTimers(names, _) => {
-            names.iter().try_for_each(|name| transaction.cancel_timer(name.to_vec())).map(|()| names.len())?
+            for name in names {
+                transaction.cancel_timer(name.to_vec())?;
+            }
+            names.len()
         }
         Repair::RetryTimers(names) => {
-            names.iter().try_for_each(|name| transaction.set_timer(name.to_vec(), 0)).map(|()| names.len())?
+            for name in names {
+                transaction.set_timer(name.to_vec(), 0)?;
+            }
+            names.len()
         }
         Repair::CancelSchedules(names) => {
-            names.iter().try_for_each(|name| transaction.cancel_schedule(name.to_vec())).map(|()| names.len())?
+            for name in names {
+                transaction.cancel_schedule(name.to_vec())?;
+            }
+            names.len()
         }
         Repair::RetryMessages(_, ids) => ids.len(),
         _ => return Err(FailureCode::Unsupported.into()),

@@ -110,7 +110,8 @@ pub(super) struct Instances {
 impl Instances {
     /// Returns whether the block may call an [application](Instance::is_application).
     pub fn has_application(&self) -> bool {
-        self.active.iter().chain(self.incoming.iter().map(|(_, instance)| instance)).any(|it| it.is_application())
+        let incoming = self.incoming.iter().map(|(_, instance)| instance);
+        self.active.iter().chain(incoming).any(|instance| instance.is_application())
     }
 }
 
@@ -159,25 +160,34 @@ impl Run<'_> {
     /// Executes the work in order and returns one outcome for each item. `callers` has the index at which each
     /// caller's work starts.
     pub fn execute(&mut self, work: &[Work<'_>], callers: Vec<(usize, Caller)>) -> Vec<Outcome> {
-        let (mut outcomes, mut reads) = (Vec::with_capacity(work.len()), Reads::default());
+        let mut outcomes = Vec::with_capacity(work.len());
+        let mut reads = Reads::default();
         self.share_outbox();
-        for (start, caller) in callers {
-            self.execute_for_caller(&work[outcomes.len()..start], &mut outcomes, &mut reads);
-            self.set_caller(caller);
+
+        // The work of each caller ends where that of the next one starts.
+        for (next_start, next_caller) in callers {
+            self.execute_for_caller(&work[outcomes.len()..next_start], &mut outcomes, &mut reads);
+            self.set_caller(next_caller);
         }
         self.execute_for_caller(&work[outcomes.len()..], &mut outcomes, &mut reads);
+
         self.finish_reads(reads, &mut outcomes);
         outcomes
     }
 
+    /// Executes consecutive work of the current caller, and appends its outcomes.
     fn execute_for_caller<'w>(&mut self, work: &[Work<'w>], outcomes: &mut Vec<Outcome>, reads: &mut Reads<'w>) {
-        for work in work.chunks(Store::PREFETCH_BATCH) {
+        for chunk in work.chunks(Store::PREFETCH_BATCH) {
+            // The machine learns of several requests at once, so that their cache misses overlap.
             if let Some(instance) = &self.instances.active {
-                let requests: SmallVec<[_; Store::PREFETCH_BATCH]> = work.iter().filter_map(Work::request).collect();
+                let requests: SmallVec<[_; Store::PREFETCH_BATCH]> = chunk.iter().filter_map(Work::request).collect();
                 instance.prefetch(&requests, self.transaction.store());
             }
-            outcomes.extend((outcomes.len()..).zip(work).map(|(index, work)| match work {
+
+            let indexed_work = (outcomes.len()..).zip(chunk);
+            outcomes.extend(indexed_work.map(|(index, work)| match work {
                 Work::Import(step) => self.import(step),
+                // The service clock stands still during an import.
                 Work::Tick { .. } if self.is_importing => done(Ok(())),
                 work if self.is_importing && work.uses_machine() => done(Err(FailureCode::Busy.into())),
                 Work::Request(request) => self.request(request).into(),
@@ -217,6 +227,7 @@ impl Run<'_> {
         self.instances.active.as_ref().is_some_and(|instance| instance.is_application())
     }
 
+    /// Passes a client's request to the machine, if the current caller may make it.
     pub(super) fn request(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
         self.admit(Kind::Call, request)?;
         self.call(self.state_bytes(), |instance, context, transaction| instance.apply(context, request, transaction))
@@ -234,68 +245,97 @@ impl Run<'_> {
     ///
     /// Retries follow the other timers, and end at the first one that fails again.
     fn tick(&mut self, elapsed: u64) -> Outcome {
-        let before = self.system.registers.clock;
+        let clock_before = self.system.registers.clock;
         self.system.advance_clock(elapsed);
         self.context.clock = self.system.registers.clock;
         self.system.expire_keys();
+
         let mut failed_steps = 0;
         for _ in 0..TIMERS_PER_BLOCK {
             if self.is_half_full() {
                 break;
             }
             // The size includes the timer, so that a handler on a full service can set it again.
-            let size = self.state_bytes();
-            let scheduled = self.system.take_due_schedule(self.context.log_time);
-            self.tally.steps = self.tally.steps.saturating_add(if scheduled.is_some() { SCHEDULE_STEPS } else { 0 });
-            let due = scheduled.or_else(|| self.system.take_due_timer()).map(|name| (name, 0));
-            let Some((name, failures)) = due.or_else(|| self.system.take_due_retry(before)) else { break };
-            let (steps, job) = (self.tally.steps, self.system.job(&name));
+            let allowed_size = self.state_bytes();
+            let Some((name, earlier_failures)) = self.take_due(clock_before) else { break };
+
+            let steps_before = self.tally.steps;
+            let job = self.system.job(&name);
             let fired = match job {
                 Some(job) => self.run_job(job),
-                None => self
-                    .call(size, |instance, context, transaction| {
-                        instance.on_timer(context, &name, transaction).map(|()| Bytes::new())
-                    })
-                    .map(drop)
-                    .map_err(JobFailure::from),
+                None => self.fire_timer(&name, allowed_size),
             };
-            if let Err(JobFailure { key, failure }) = fired {
-                // Dropping the timer could leave a lock held forever. An upgrade can fix the handler.
-                self.system.retry_timer(&name, failures);
-                let name = job.map(|job| job.to_string().into_bytes()).unwrap_or(name);
-                self.tally.failed_timers.push(FailedTimer { name: name.into(), key, failure });
-                failed_steps += self.tally.steps - steps;
-                if self.system.backs_off()
-                    && (failures > 0 || failed_steps > elapsed.saturating_mul(FAILED_STEPS_PER_MICRO))
-                {
-                    break;
-                }
+            let Err(JobFailure { key, failure }) = fired else { continue };
+
+            // Dropping the timer could leave a lock held forever. An upgrade can fix the handler.
+            self.system.retry_timer(&name, earlier_failures);
+            let reported_name = match job {
+                Some(job) => job.to_string().into_bytes(),
+                None => name,
+            };
+            self.tally.failed_timers.push(FailedTimer { name: reported_name.into(), key, failure });
+
+            failed_steps += self.tally.steps - steps_before;
+            let has_failed_again = earlier_failures > 0;
+            let is_over_budget = failed_steps > elapsed.saturating_mul(FAILED_STEPS_PER_MICRO);
+            if self.system.backs_off() && (has_failed_again || is_over_budget) {
+                break;
             }
         }
         done(Ok(()))
     }
 
+    /// Takes the next schedule, timer or retry that is due, in that order of preference. Returns its name, and how
+    /// often its handler has failed in a row. `clock_before` is the service clock before this tick.
+    fn take_due(&mut self, clock_before: u64) -> Option<(Vec<u8>, u8)> {
+        if let Some(name) = self.system.take_due_schedule(self.context.log_time) {
+            self.tally.steps = self.tally.steps.saturating_add(SCHEDULE_STEPS);
+            return Some((name, 0));
+        }
+        if let Some(name) = self.system.take_due_timer() {
+            return Some((name, 0));
+        }
+        self.system.take_due_retry(clock_before)
+    }
+
+    /// Calls the machine's handler for one of its own timers or schedules.
+    fn fire_timer(&mut self, name: &[u8], allowed_size: u64) -> Result<(), JobFailure> {
+        self.call(allowed_size, |instance, context, transaction| {
+            instance.on_timer(context, name, transaction).map(|()| Bytes::new())
+        })?;
+        Ok(())
+    }
+
+    /// Switches to stored code and runs its migration, or gives the active code new limits. After a failure, the
+    /// previous code stays active.
     fn activate(&mut self, activation: Activation) -> Result<(), Failure> {
         let Activation { id, limits, expected_version } = activation;
         let deployment = &self.system.registers.deployment;
         let is_active = deployment.active.is_some_and(|active| active.id == id);
+        // This precedes the check of the version, so that the retry of a successful activation succeeds too.
         if is_active && deployment.limits == limits {
             return Ok(());
         }
         if deployment.version != expected_version && !planted!("stale-activation") {
             return Err(FailureCode::Conflict.into());
         }
-        // An upload earlier in this block may have replaced the code.
-        let prepared = self.instances.incoming.iter().position(|(prepared, _)| *prepared == activation);
-        let (Some(prepared), Some(code)) = (prepared, deployment.stored(id)) else {
+
+        let Some(position) = self.instances.incoming.iter().position(|(prepared, _)| *prepared == activation) else {
             return Err(FailureCode::NoCode.into());
         };
-        let is_too_new = self.instances.incoming[prepared].1.required_level() > self.system.level();
+        // An upload earlier in this block may have replaced the code.
+        let Some(code) = deployment.stored(id) else {
+            return Err(FailureCode::NoCode.into());
+        };
+        let (_, instance) = &self.instances.incoming[position];
+        let is_too_new = instance.required_level() > self.system.level();
         if self.is_full() || is_too_new {
             return Err(FailureCode::Busy.into());
         }
+
+        // Under tight limits, the code may be unable even to start.
         let are_tight = self.system.level() >= FeatureLevel::DEADLINES && limits.are_tight(deployment.limits);
-        let (_, mut incoming) = self.instances.incoming.swap_remove(prepared);
+        let (_, mut incoming) = self.instances.incoming.swap_remove(position);
         if are_tight {
             let checked = incoming.check_limits(&self.context);
             self.tally.steps = self.tally.steps.saturating_add(incoming.steps());
@@ -305,12 +345,14 @@ impl Run<'_> {
                 return Err(failure);
             }
         }
+
+        // The migration is a call to the new code, so the switch comes first and a failure undoes it.
         incoming.set_caller(&self.caller);
         let outgoing = self.instances.active.replace(incoming);
         self.context.version += 1;
         if !is_active {
-            let size = self.state_bytes() + MIGRATION_ALLOWANCE;
-            let migrated = self.call_in(Phase::Declaring, size, |instance, context, transaction| {
+            let allowed_size = self.state_bytes() + MIGRATION_ALLOWANCE;
+            let migrated = self.call_in(Phase::Declaring, allowed_size, |instance, context, transaction| {
                 instance.migrate(context, transaction)?;
                 transaction.finish_migration().map(|()| Bytes::new())
             });
@@ -323,18 +365,24 @@ impl Run<'_> {
             }
             self.system.schedule_indexes(|_| true);
         }
+
         self.system.activate(code, limits);
         self.describe();
         Ok(())
     }
 
+    /// Stores what the active code says about itself. Only an application has a description.
     fn describe(&mut self) {
-        let description = self.instances.active.as_mut().filter(|it| it.is_application()).map(|instance| {
-            let steps = instance.steps();
-            let description = bounded(instance.describe(&self.context, self.transaction.store()));
-            self.tally.steps = self.tally.steps.saturating_add(instance.steps().saturating_sub(steps));
-            description.into()
-        });
+        let description = match &mut self.instances.active {
+            Some(instance) if instance.is_application() => {
+                let steps_before = instance.steps();
+                let result = bounded(instance.describe(&self.context, self.transaction.store()));
+                let steps = instance.steps().saturating_sub(steps_before);
+                self.tally.steps = self.tally.steps.saturating_add(steps);
+                Some(result.into())
+            }
+            _ => None,
+        };
         self.system.set_description(description);
     }
 
@@ -361,26 +409,32 @@ impl Run<'_> {
             return Err(FailureCode::Busy.into());
         }
         let instance = self.instances.active.as_deref_mut().ok_or(FailureCode::NoCode)?;
+
+        // Prepare the transaction. A migration may declare the first index, so it gets the tables even without one.
         self.context.sequence += 1;
         let is_migration = phase == Phase::Declaring;
-        self.transaction.begin(if is_migration {
-            Transaction::MIGRATION_BYTES_MAX
-        } else {
-            Transaction::WRITE_BYTES_MAX
-        });
-        if self.system.has_indexes() || (is_migration && self.system.level() >= FeatureLevel::DEADLINES) {
+        let write_bytes_max =
+            if is_migration { Transaction::MIGRATION_BYTES_MAX } else { Transaction::WRITE_BYTES_MAX };
+        self.transaction.begin(write_bytes_max);
+        let may_declare_indexes = is_migration && self.system.level() >= FeatureLevel::DEADLINES;
+        if self.system.has_indexes() || may_declare_indexes {
             self.transaction.store_mut().indexes = Some(self.system.lend_indexes(phase));
         }
-        let steps = instance.steps();
+
+        // Make the call. Its steps and its output count against the block's budget even if it fails.
+        let steps_before = instance.steps();
         let mut result = bounded(call(instance, &self.context, &mut self.transaction));
-        self.tally.steps = self.tally.steps.saturating_add(instance.steps().saturating_sub(steps));
-        let indexes_before = self.transaction.store_mut().indexes.take().map(|indexes| {
+        let steps = instance.steps().saturating_sub(steps_before);
+        self.tally.steps = self.tally.steps.saturating_add(steps);
+        let mut indexes_before = None;
+        if let Some(indexes) = self.transaction.store_mut().indexes.take() {
             self.tally.steps = self.tally.steps.saturating_add(indexes.steps);
-            self.system.take_back(*indexes)
-        });
+            indexes_before = Some(self.system.take_back_indexes(*indexes));
+        }
         let (Ok(output) | Err(Failure { detail: output, .. })) = &result;
         self.tally.bytes += self.transaction.bytes() + output.len();
 
+        // A call that the machine has completed can still fail. The effects go last, because no rollback undoes them.
         if result.is_ok()
             && let Err(failure) = self.check_quota(allowed_size)
         {
@@ -393,7 +447,10 @@ impl Run<'_> {
             self.tally.met_full_table |= failure.code == FailureCode::TooManyTimers;
             result = Err(failure);
         }
-        if let (Err(failure), Some(instance)) = (&result, &mut self.instances.active) {
+
+        if let Err(failure) = &result
+            && let Some(instance) = &mut self.instances.active
+        {
             instance.on_failure(failure);
         }
         match result {
@@ -401,22 +458,30 @@ impl Run<'_> {
             Err(_) if planted!("failed-call-kept") => self.transaction.commit(),
             Err(_) => {
                 self.transaction.roll_back();
-                indexes_before.into_iter().for_each(|before| self.system.roll_back_indexes(before));
+                if let Some(before) = indexes_before {
+                    self.system.roll_back_indexes(before);
+                }
             }
         }
         result
     }
 
+    /// Applies what the current call has done outside the store: its events, timers, backfills and messages.
     fn commit_effects(&mut self) -> Result<(), Failure> {
         self.system.commit(self.transaction.effects(), self.context.log_time)?;
         for message in self.transaction.messages() {
             self.system.enqueue(self.service, self.context.log_time, message);
         }
         for &(id, delay_ms) in self.transaction.deadlines() {
-            if let Some((record, _)) = self.system.find_message(id).filter(|(_, state)| state.answer().is_none()) {
-                let stop = if delay_ms.is_some() { Stop::Deadline } else { Stop::ByMachine };
-                self.system.stop(&record, stop, delay_ms.unwrap_or(0), Stamp::of(&self.context));
+            let Some((record, state)) = self.system.find_message(id) else { continue };
+            if state.answer().is_some() {
+                continue;
             }
+            let (stop, delay_ms) = match delay_ms {
+                Some(delay_ms) => (Stop::Deadline, delay_ms),
+                None => (Stop::ByMachine, 0),
+            };
+            self.system.stop(&record, stop, delay_ms, Stamp::of(&self.context));
         }
         Ok(())
     }
@@ -436,23 +501,30 @@ impl Run<'_> {
     fn check_quota(&self, allowed_size: u64) -> Result<(), Failure> {
         let quota = &self.system.registers.quota;
         let Some(quota_bytes) = quota.bytes() else { return Ok(()) };
-        let size = match self.transaction.effects() {
-            effects if effects.timers.is_empty() && effects.schedules.is_empty() && effects.messages.is_empty() => {
-                self.state_bytes()
-            }
-            effects => self.transaction.store().bytes() + self.system.counted_bytes_after(effects),
-        };
-        if (size <= allowed_size || self.transaction.is_exempt_from_quota()) && !planted!("shrinking-refused") {
-            Ok(())
-        } else if size > quota_bytes {
-            Err(FailureCode::QuotaExceeded.into())
-        } else if quota.is_disk_low() {
-            Err(FailureCode::DiskFull.into())
-        } else if self.transaction.messages().is_empty() || !self.system.tracks_attempts() {
-            Ok(())
+        let effects = self.transaction.effects();
+        let changes_only_store =
+            effects.timers.is_empty() && effects.schedules.is_empty() && effects.messages.is_empty();
+        let size = if changes_only_store {
+            self.state_bytes()
         } else {
-            self.check_backlogs(quota_bytes - size)
+            self.transaction.store().bytes() + self.system.counted_bytes_after(effects)
+        };
+
+        // A full service must still accept the calls that free space.
+        let is_always_allowed = size <= allowed_size || self.transaction.is_exempt_from_quota();
+        if is_always_allowed && !planted!("shrinking-refused") {
+            return Ok(());
         }
+        if size > quota_bytes {
+            return Err(FailureCode::QuotaExceeded.into());
+        }
+        if quota.is_disk_low() {
+            return Err(FailureCode::DiskFull.into());
+        }
+        if self.transaction.messages().is_empty() || !self.system.tracks_attempts() {
+            return Ok(());
+        }
+        self.check_backlogs(quota_bytes - size)
     }
 
     /// Lets the backlog of a destination grow only while it is smaller than the free space. One destination that is
@@ -488,6 +560,7 @@ fn done(result: Result<(), Failure>) -> Outcome {
     result.map(|()| Bytes::new()).into()
 }
 
+/// Returns the size of an outcome's reply, or of the detail of its failure.
 pub(super) fn outcome_bytes(outcome: &Outcome) -> usize {
     match outcome {
         Outcome::Replied { reply: bytes } | Outcome::Failed { failure: Failure { detail: bytes, .. } } => bytes.len(),

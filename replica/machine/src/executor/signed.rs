@@ -23,7 +23,7 @@ use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::source::Source;
 use lockstep_types::{
     BlockHeader, CallerRole, Capacity, Command, Configuration, Digest, Failure, FailureCode, FeatureLevel, Height,
-    Outcome, ReplicaId, SessionId, caller, planted,
+    LogTime, Outcome, ReplicaId, SessionId, caller, planted,
 };
 
 use super::filter::{Batch, MALFORMED};
@@ -84,140 +84,202 @@ impl Executor {
         self.system.capacity_report(replica).map(|(_, capacity)| capacity)
     }
 
+    /// Is [`Executor::try_apply`] for the Byzantine model. `first_members` are the members in the genesis.
     pub(super) fn apply_signed(
         &mut self,
         admin: AdminPin,
-        first: &Configuration,
+        first_members: &Configuration,
         header: &BlockHeader,
         hash: Digest,
         entries: &[impl AsRef<[u8]>],
     ) -> Result<Applied, Unavailable> {
-        let (frames, freshness): (Vec<_>, Vec<_>) = (entries.iter().map(AsRef::as_ref))
-            .filter_map(|entry| Some((FrameParts::parse(entry).ok()?, freshness(entry, header))))
-            .unzip();
+        // The tick, the feature level and the snapshot marker are the entries that are not frames.
+        let mut frames = Vec::new();
+        for entry in entries.iter().map(AsRef::as_ref) {
+            if let Ok(frame) = FrameParts::parse(entry) {
+                frames.push((frame, freshness(entry, header)));
+            }
+        }
+
+        // Create the instances. That can fail, so it comes before any change.
         let mut mandate = self.system.mandate();
-        // Only the admin or the council can make the replicas wait for code.
-        let requests = frames.iter().flat_map(|frame| frame.requests.iter().map(move |request| (frame, *request)));
-        let mut activations: Vec<&[u8]> = requests
-            .filter(|(_, request)| changes_execution(request))
-            .filter(|(frame, request)| {
-                let key = &frame.signature.signer;
-                (mandate == Mandate::Admin && admin.matches(key))
-                    || (mandate.permits(request, header.log_time) && self.system.client_key_number(key).is_some())
-            })
-            .map(|(_, request)| request)
-            .filter(|request| matches!(Command::decode(*request), Ok(Command::ActivateCode { .. })))
-            .collect();
-        let compiled = if activations.is_empty() { Ok(()) } else { self.check_compiled(first, header.log_time) };
+        let mut activations = self.authorized_activations(admin, mandate, &frames, header.log_time);
+        let compiled =
+            if activations.is_empty() { Ok(()) } else { self.check_compiled(first_members, header.log_time) };
         if compiled.is_err() {
             activations.clear();
         }
         let level = Body::level_of_entries(entries.iter().map(AsRef::as_ref));
         check_level(level)?;
         let instances = self.instances_for(&activations)?;
-        self.system.store.begin();
 
+        // Each block starts with a tick, even if it has no entry for one.
+        self.system.store.begin();
         let mut batch = Batch::new(self.first_index(), 0);
         let elapsed = self.start_signed_block(header, level, entries.first().map(AsRef::as_ref));
         let mut verdicts = vec![batch.push(Work::Tick { elapsed }, None)];
         if let Some(change) = &header.change {
-            self.system.change_members(first, change);
+            self.system.change_members(first_members, change);
+            // Under a council, the change is the one admin request that this block may execute.
             if let Some(agenda) = self.system.agenda() {
                 self.system.finish_step(agenda.passed);
                 mandate = Mandate::Council(None);
             }
         }
+
+        // Filter the requests. Replies from the session table count against their limit either at once, or afterwards
+        // in the order of their freshness.
         let prefers_fresh = self.system.level() >= FeatureLevel::CLOCKS;
-        let (mut recalled_bytes, mut retries) = (0, Vec::new());
-        for (frame, freshness) in frames.iter().zip(freshness) {
-            let of_signer = self.authorize(admin, mandate, frame);
+        let mut repeated_bytes = 0;
+        let mut retries = Vec::new();
+        for (frame, seen) in &frames {
+            let signer_authority = self.authorize(admin, mandate, frame);
             let key = &frame.signature.signer;
-            let signer = self.machine.runs_code().then(|| key.to_string());
-            let role = if of_signer.client == Some(ADMIN) { CallerRole::Admin } else { CallerRole::Write };
-            let may_vouch = signer.is_some()
+            let signer_name = if self.machine.runs_code() { Some(key.to_string()) } else { None };
+            let signer_role =
+                if signer_authority.client == Some(ADMIN) { CallerRole::Admin } else { CallerRole::Write };
+            let may_vouch = signer_name.is_some()
                 && self.system.level() >= FeatureLevel::DEADLINES
-                && (role == CallerRole::Admin || self.system.is_gateway(key));
+                && (signer_role == CallerRole::Admin || self.system.is_gateway(key));
+
             for request in &frame.requests {
                 let at = Position { height: header.height, index: batch.first_index + verdicts.len() as u32 };
+                // Control requests, inquiries and reports of compiled code have other encodings, so this fails for
+                // them.
                 let mut decoded = Request::decode(*request);
-                let visitor = decoded.as_mut().ok().filter(|_| may_vouch).and_then(take_visitor);
+                let visitor = match &mut decoded {
+                    Ok(decoded) if may_vouch => take_visitor(decoded),
+                    _ => None,
+                };
                 batch.callers.vouched_client = visitor.map(|(client, _)| client);
-                let is_step = mandate != Mandate::Admin
-                    && of_signer.client.is_some()
+
+                // A step is the request that the council has permitted. Any client may send it with an admin's rights.
+                let has_council = mandate != Mandate::Admin;
+                let is_step = has_council
+                    && signer_authority.client.is_some()
                     && decoded.as_ref().map_or(true, may_be_step)
                     && mandate.permits(request, header.log_time);
-                let of_step = is_step.then(|| Authority { client: of_signer.client, admin: compiled.clone(), is_step });
-                let authority = of_step.as_ref().unwrap_or(&of_signer);
+                let step_authority;
+                let authority = if is_step {
+                    step_authority = Authority { client: signer_authority.client, admin: compiled.clone(), is_step };
+                    &step_authority
+                } else {
+                    &signer_authority
+                };
+
+                // Name the caller.
                 if is_step || decoded.is_err() {
                     // Members may read what only an admin may. A built-in machine has callers for nothing else.
                     let is_admin = is_step || (Inquiry::matches(request) && self.system.is_council_member(key));
-                    let has_caller = signer.is_some() || self.system.level() >= FeatureLevel::DEADLINES;
-                    let role = if is_admin { CallerRole::Admin } else { role };
+                    let has_caller = signer_name.is_some() || self.system.level() >= FeatureLevel::DEADLINES;
+                    let role = if !has_caller {
+                        CallerRole::Anonymous
+                    } else if is_admin {
+                        CallerRole::Admin
+                    } else {
+                        signer_role
+                    };
                     // Whoever is first sends a permitted request, so the machine must not act for that client.
                     let name = if is_step { COUNCIL.to_owned() } else { key.to_string() };
-                    batch.set_caller(&name, if has_caller { role } else { CallerRole::Anonymous });
+                    batch.set_caller(&name, role);
                 } else {
-                    let caller = visitor.map(|(_, caller)| caller).or(signer.as_deref().map(|name| (name, role)));
-                    let (name, role) = caller.unwrap_or(("", CallerRole::Anonymous));
+                    let (name, role) = match (visitor, &signer_name) {
+                        (Some((_, visiting_caller)), _) => visiting_caller,
+                        (None, Some(name)) => (name.as_str(), signer_role),
+                        (None, None) => ("", CallerRole::Anonymous),
+                    };
                     batch.set_caller(name, role);
                 }
+
                 let verdict = match decoded {
-                    Ok(request) if recalled_bytes > REPEATED_BYTES_MAX && session_of(&request).is_some() => {
+                    Ok(request) if repeated_bytes > REPEATED_BYTES_MAX && session_of(&request).is_some() => {
                         Verdict::Decided(RETRY)
                     }
                     Ok(Request::ReportCapacity(report)) => {
-                        let (replica, sequence) = (frame.signature.signer.replica_id(), frame.admin_sequence);
-                        let is_member = self.system.report_capacity(first, replica, sequence, report);
-                        decided(is_member.then_some(()).ok_or(FailureCode::NotAuthorized))
+                        let replica = key.replica_id();
+                        let is_member =
+                            self.system.report_capacity(first_members, replica, frame.admin_sequence, report);
+                        decided(if is_member { Ok(()) } else { Err(FailureCode::NotAuthorized) })
                     }
-                    Ok(Request::Command(Command::Snapshot))
-                        if mandate != Mandate::Admin && authority.client.is_some() =>
-                    {
+                    Ok(Request::Command(Command::Snapshot)) if has_council && authority.client.is_some() => {
                         self.request_snapshot(header)
                     }
-                    Ok(request) => self.filter_signed(at, request, authority, freshness, header, &mut batch),
-                    Err(_)
-                        if mandate != Mandate::Admin
-                            && let Some(report) = Compiled::decode(request) =>
-                    {
-                        let members = self.system.members(first);
+                    Ok(request) => self.filter_signed(at, request, authority, *seen, header, &mut batch),
+                    Err(_) if has_council && let Some(report) = Compiled::decode(request) => {
+                        let members = self.system.members(first_members);
                         let is_voter = self.system.report_compiled(&members, key, report, header.log_time);
-                        decided(is_voter.then_some(()).ok_or(FailureCode::NotAuthorized))
+                        decided(if is_voter { Ok(()) } else { Err(FailureCode::NotAuthorized) })
                     }
                     Err(_) if self.system.level() >= control::required_level(request) => {
-                        filter_control(request, authority, freshness, &mut batch)
+                        filter_control(request, authority, *seen, &mut batch)
                     }
                     Err(_) => MALFORMED,
                 };
+
                 if is_step {
                     self.follow_step(&verdict, &mut batch);
+                    // A block executes at most one step.
                     mandate = Mandate::Council(None);
                 }
-                match &verdict {
-                    Verdict::Cached(outcome) if prefers_fresh => {
-                        retries.push((Reverse(freshness.unwrap_or_default()), verdicts.len(), outcome_bytes(outcome)));
+                if let Verdict::Cached(outcome) = &verdict {
+                    if prefers_fresh {
+                        retries.push((Reverse(seen.unwrap_or_default()), verdicts.len(), outcome_bytes(outcome)));
+                    } else {
+                        repeated_bytes += outcome_bytes(outcome);
                     }
-                    Verdict::Cached(outcome) => recalled_bytes += outcome_bytes(outcome),
-                    _ => {}
                 }
                 verdicts.push(verdict);
             }
         }
+
+        // Serve the freshest retries first, and turn away those beyond the limit.
         retries.sort_unstable();
         for (_, index, bytes) in retries {
-            if recalled_bytes > REPEATED_BYTES_MAX {
+            if repeated_bytes > REPEATED_BYTES_MAX {
                 verdicts[index] = Verdict::Decided(RETRY);
             }
-            recalled_bytes += bytes;
+            repeated_bytes += bytes;
         }
-        if entries.last().is_some_and(|last| Command::decode(last.as_ref()) == Ok(Command::Snapshot)) {
+
+        let has_snapshot_marker =
+            entries.last().is_some_and(|last| Command::decode(last.as_ref()) == Ok(Command::Snapshot));
+        if has_snapshot_marker {
             verdicts.push(Verdict::Decided(Outcome::SnapshotPoint { height: header.height }));
         }
         let mut applied = self.finish_block(header, hash, instances, batch, verdicts, entries);
+
         // The tick is not a request.
         applied.outcomes.remove(0);
-        applied.recalled.iter_mut().for_each(|index| *index -= 1);
+        for index in &mut applied.recalled {
+            *index -= 1;
+        }
         Ok(applied)
+    }
+
+    /// Returns the activations of code that the admin has signed or the council has permitted. Nobody else may make the
+    /// replicas wait for code.
+    fn authorized_activations<'a>(
+        &self,
+        admin: AdminPin,
+        mandate: Mandate,
+        frames: &[(FrameParts<&'a [u8]>, Option<Height>)],
+        now: LogTime,
+    ) -> Vec<&'a [u8]> {
+        let mut activations = Vec::new();
+        for (frame, _) in frames {
+            let key = &frame.signature.signer;
+            for &request in &frame.requests {
+                if !changes_execution(request) {
+                    continue;
+                }
+                let is_authorized = (mandate == Mandate::Admin && admin.matches(key))
+                    || (mandate.permits(request, now) && self.system.client_key_number(key).is_some());
+                if is_authorized && matches!(Command::decode(request), Ok(Command::ActivateCode { .. })) {
+                    activations.push(request);
+                }
+            }
+        }
+        activations
     }
 
     /// Raises the service to the level that a block needs, and returns the microseconds by which the block advances the
@@ -227,11 +289,12 @@ impl Executor {
         if let Some(Ok(Command::Tick { elapsed })) = first_entry.map(Command::decode) {
             return elapsed;
         }
-        match self.system.registers.log_time.as_millis() {
-            _ if self.system.level() >= FeatureLevel::CLOCKS => 0,
-            0 => 0,
-            previous => header.log_time.as_millis().saturating_sub(previous).saturating_mul(1000),
+        let previous_ms = self.system.registers.log_time.as_millis();
+        let is_first_block = previous_ms == 0;
+        if is_first_block || self.system.level() >= FeatureLevel::CLOCKS {
+            return 0;
         }
+        header.log_time.as_millis().saturating_sub(previous_ms).saturating_mul(1000)
     }
 
     /// Counts the request that a resolution permits as done, now or once it has been executed with success.
@@ -265,15 +328,19 @@ impl Executor {
         if !has_council && admin.is_seated_by(signer, &frame.requests) {
             return Authority { client: Some(ADMIN), admin: Ok(()), is_step: false };
         }
-        if !admin.matches(signer) || (has_council && !planted!("admin-outlives-council")) {
-            let client = self.system.client_key_number(signer).or(planted!("any-key-authorized").then_some(u32::MAX));
+
+        let is_admin = admin.matches(signer) && (!has_council || planted!("admin-outlives-council"));
+        if !is_admin {
+            let mut client = self.system.client_key_number(signer);
+            if client.is_none() && planted!("any-key-authorized") {
+                client = Some(u32::MAX);
+            }
             let detail = Bytes::from_static(if has_council { NOT_APPROVED.as_bytes() } else { b"" });
-            return Authority {
-                client,
-                admin: Err(Failure { code: FailureCode::NotAuthorized, detail }),
-                is_step: false,
-            };
+            let refusal = Failure { code: FailureCode::NotAuthorized, detail };
+            return Authority { client, admin: Err(refusal), is_step: false };
         }
+
+        // Frames never expire, so the sequence number is what keeps a replay from taking effect.
         let last = self.system.admin_sequence();
         let admin = if frame.admin_sequence > last || planted!("admin-frame-replayed") {
             self.system.set_admin_sequence(frame.admin_sequence);
@@ -284,6 +351,8 @@ impl Executor {
         Authority { client: Some(ADMIN), admin, is_step: false }
     }
 
+    /// Checks that the signer may make a request, and then decides it or adds it to the batch. `seen` is the
+    /// [`freshness`] of its frame.
     fn filter_signed<'a>(
         &mut self,
         at: Position,
@@ -298,18 +367,25 @@ impl Executor {
         if matches!(request, Request::ChangeMembers { .. }) && header.change.is_some() {
             return decided(Ok(()));
         }
-        if let (true, Err(failure)) = (request.needs_admin(), &authority.admin) {
+        let needs_admin = request.needs_admin();
+        if needs_admin && let Err(failure) = &authority.admin {
             return Verdict::Decided(Outcome::Failed { failure: failure.clone() });
         }
         let owner = client.to_be_bytes();
-        if session_of(&request).and_then(|id| self.sessions.nonce(id)).is_some_and(|nonce| !nonce.starts_with(&owner)) {
+        let session = session_of(&request);
+        if let Some(session) = session
+            && let Some(nonce) = self.sessions.nonce(session)
+            && !nonce.starts_with(&owner)
+        {
             return decided(Err(FailureCode::NotAuthorized));
         }
-        let (needs_admin, freshness) = (request.needs_admin(), seen.unwrap_or_default());
+
         // A session stands in for a connection, such as that of one gateway among several with the same key.
-        let connection = session_of(&request).map_or(0, |id| (id.height.get() as u32).rotate_left(16) ^ id.index);
+        let connection = session.map_or(0, |id| (id.height.get() as u32).rotate_left(16) ^ id.index);
         let source = Source { client: batch.callers.vouched_client.unwrap_or(client), connection };
-        batch.callers.source = (self.system.level() >= FeatureLevel::DEADLINES).then_some(source);
+        batch.callers.source = if self.system.level() >= FeatureLevel::DEADLINES { Some(source) } else { None };
+
+        let freshness = seen.unwrap_or_default();
         match request {
             // The nonce records the owner, so that no client can use or guess the session of another.
             Request::Command(Command::OpenSession { mut nonce }) => {

@@ -45,7 +45,10 @@ impl SpillOptions {
         let Some(memory) = self.memory_bytes else { return self };
         let call_bytes = if instance_bytes > 0 { CodeLimits::call_bytes(instance_bytes) } else { 0 };
         let rest = memory.saturating_sub(CodeLimits::PROCESS_BYTES);
-        let share = (rest.saturating_sub(instance_bytes) / 3).min(rest.saturating_sub(call_bytes)).max(memory / 16);
+        let third = rest.saturating_sub(instance_bytes) / 3;
+        let left_by_largest_call = rest.saturating_sub(call_bytes);
+        // The limits of the code may exceed the memory, and the state still needs some.
+        let share = third.min(left_by_largest_call).max(memory / 16);
         SpillOptions {
             // The eighth is for the idempotency keys, the events and the code.
             resident_bytes: share + memory / 8,
@@ -82,6 +85,7 @@ impl Executor {
         Executor { scratch: Some(Box::new(scratch.clone())), ..self }
     }
 
+    /// Moves the recent writes to the scratch files if they have outgrown their memory, and runs all due compactions.
     #[cold]
     pub(super) fn spill_to_scratch(&mut self) {
         let Some(scratch) = self.scratch.clone() else { return };
@@ -90,6 +94,7 @@ impl Executor {
         if self.recent_bytes() <= options.seal_bytes(self) {
             return;
         }
+
         self.seal(&scratch.volume);
         for level in 0..COMPACTION_LEVELS {
             let mut next = self.compaction(level);
@@ -100,6 +105,7 @@ impl Executor {
                         self.replace_layers(&run, &mut Retired::default());
                         self.compaction(level)
                     }
+                    // What the files cannot take stays in memory.
                     Err(_) => return,
                 };
             }
@@ -159,6 +165,7 @@ impl Executor {
         self.stores().iter().any(|store| store.reads_from(file))
     }
 
+    /// Returns the machine's store and the system store.
     pub(super) fn stores(&self) -> [&Store; 2] {
         [&self.store, &self.system.store]
     }

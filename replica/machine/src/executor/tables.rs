@@ -42,6 +42,10 @@ impl Executor {
         let room = self.system.room(self.state_bytes());
         let keys_percent = self.system.key_bytes() * 100 / self.system.key_bytes_max(room).max(1);
         let (keys, events) = self.system.reach(room);
+        let oldest_key_due = match keys.age {
+            Some(age) if keys_percent >= 50 => self.system.key_due(age),
+            _ => None,
+        };
         Tables {
             key_holders: self.system.key_holders(),
             periods: self.system.periods(),
@@ -49,7 +53,7 @@ impl Executor {
             events,
             sessions_percent: self.sessions.percent_used(self.quota().table_bytes()),
             keys_percent,
-            oldest_key_due: keys.age.filter(|_| keys_percent >= 50).and_then(|age| self.system.key_due(age)),
+            oldest_key_due,
             timers: self.system.timer_count(),
         }
     }

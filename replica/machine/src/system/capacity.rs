@@ -14,7 +14,7 @@ pub(super) const REPORTS: u8 = b'r';
 impl System {
     /// Returns the current members. The state has them only once they differ from the `first` ones.
     pub fn members(&self, first: &Configuration) -> Configuration {
-        let changed = self.store.get(&[MEMBERS]).and_then(|it| Configuration::decode(it.to_bytes()).ok());
+        let changed = self.store.get(&[MEMBERS]).and_then(|value| Configuration::decode(value.to_bytes()).ok());
         changed.unwrap_or_else(|| first.clone())
     }
 
@@ -32,14 +32,18 @@ impl System {
         report: Capacity,
     ) -> bool {
         let members = self.members(first);
-        let is_member = members.slot_of(replica).is_some();
-        if is_member && self.capacity_report(replica).is_none_or(|(last, _)| sequence > last) {
+        if members.slot_of(replica).is_none() {
+            return false;
+        }
+        let is_newer = self.capacity_report(replica).is_none_or(|(last, _)| sequence > last);
+        if is_newer {
             let mut value = Writer::default();
-            report.write(value.raw(&sequence.to_be_bytes()));
+            value.raw(&sequence.to_be_bytes());
+            report.write(&mut value);
             self.store.put(&key(REPORTS, &[replica.as_bytes()]), &value.finish());
             self.update_capacity(&members);
         }
-        is_member
+        true
     }
 
     /// Follows a membership change that consensus has made.
@@ -52,20 +56,27 @@ impl System {
         self.update_capacity(&members);
     }
 
+    /// Derives the service's capacity from the voters' reports, once 2f+1 of them have one.
     fn update_capacity(&mut self, members: &Configuration) {
-        let reports: Vec<Capacity> =
-            members.voters().values().filter_map(|id| Some(self.capacity_report(*id)?.1)).collect();
-        let liars = members.liars_max();
-        if reports.len() <= 2 * liars {
+        let reports = members.voters().values().filter_map(|voter| self.capacity_report(*voter));
+        let reports: Vec<Capacity> = reports.map(|(_, capacity)| capacity).collect();
+        let faulty_max = members.liars_max();
+        if reports.len() <= 2 * faulty_max {
             return;
         }
-        let select =
-            |field: fn(&Capacity) -> u64| *reports.iter().map(field).collect::<Vec<_>>().select_nth_unstable(liars).1;
+
+        // Returns the (f+1)-th smallest value of a field.
+        let select = |field: fn(&Capacity) -> u64| {
+            let mut values: Vec<u64> = reports.iter().map(field).collect();
+            let (_, selected, _) = values.select_nth_unstable(faulty_max);
+            *selected
+        };
+        let low_disks = reports.iter().filter(|report| report.disk_low).count();
         self.registers.quota.capacity = Some(Capacity {
             state_bytes: select(|report| report.state_bytes),
             floor_bytes: 0,
             table_bytes: select(|report| report.table_bytes),
-            disk_low: reports.iter().filter(|report| report.disk_low).count() > liars,
+            disk_low: low_disks > faulty_max,
         });
     }
 }

@@ -18,7 +18,8 @@ pub const CLIENT_KEYS_MAX: usize = 1024;
 impl System {
     /// Returns the number of an authorized key. Numbers start at 1 and are never reused.
     pub fn client_key_number(&self, client: &PublicKey) -> Option<u32> {
-        self.store.get(&key(KEYS, &[&client.0]))?.first_chunk().copied().map(u32::from_be_bytes)
+        let value = self.store.get(&key(KEYS, &[&client.0]))?;
+        Some(u32::from_be_bytes(*value.first_chunk()?))
     }
 
     pub fn client_keys(&self) -> impl Iterator<Item = PublicKey> {
@@ -30,9 +31,11 @@ impl System {
         if self.client_key_number(client).is_some() {
             return Ok(());
         }
-        let (sequence, last) = self.counters();
-        let number = last.checked_add(1).filter(|_| self.client_keys().count() < CLIENT_KEYS_MAX);
-        let number = number.ok_or(FailureCode::TooManyKeys)?;
+        let (sequence, last_key) = self.counters();
+        let number = last_key.checked_add(1).ok_or(FailureCode::TooManyKeys)?;
+        if self.client_keys().count() >= CLIENT_KEYS_MAX {
+            return Err(FailureCode::TooManyKeys);
+        }
         self.store.put(&key(KEYS, &[&client.0]), &number.to_be_bytes());
         self.set_counters(sequence, number);
         Ok(())
@@ -63,13 +66,16 @@ impl System {
     }
 
     pub fn admin_sequence(&self) -> u64 {
-        self.counters().0
+        let (sequence, _) = self.counters();
+        sequence
     }
 
     pub fn set_admin_sequence(&mut self, sequence: u64) {
-        self.set_counters(sequence, self.counters().1);
+        let (_, last_key) = self.counters();
+        self.set_counters(sequence, last_key);
     }
 
+    /// Returns the last admin sequence number, and the number of the last key.
     fn counters(&self) -> (u64, u32) {
         self.store.get(&[COUNTERS]).and_then(|value| decode_counters(&value)).unwrap_or_default()
     }

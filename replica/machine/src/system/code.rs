@@ -34,14 +34,18 @@ impl System {
 
     pub fn active_code(&self) -> Option<Code> {
         let deployment = &self.registers.deployment;
-        let (id, limits) = (deployment.active?.id, deployment.limits);
+        let id = deployment.active?.id;
+        let limits = deployment.limits;
         if !self.store.has_spilled() || self.is_importing() {
             return self.code(id, limits);
         }
+
+        // Reading the code could wait for the disk in every block, so it is cached.
         let mut loaded = self.loaded_code.lock().unwrap_or_else(PoisonError::into_inner);
         if loaded.as_ref().is_none_or(|code| code.id != id) {
             *loaded = self.code(id, limits);
         }
+        // An activation may have changed only the limits.
         loaded.clone().map(|code| Code { limits, ..code })
     }
 
@@ -51,14 +55,19 @@ impl System {
     /// The chunk does not continue the staged upload, or the completed upload does not match its digest.
     pub fn upload(&mut self, upload: CodeUpload, offset: u32, bytes: &[u8]) -> Result<(), Failure> {
         let deployment = &self.registers.deployment;
-        let received = deployment.staged.filter(|staged| staged.upload == upload).map_or(0, |staged| staged.received);
-        if deployment.stored(upload.id).is_some() || offset < received {
+        let received = match deployment.staged {
+            Some(staged) if staged.upload == upload => staged.received,
+            _ => 0,
+        };
+        let is_repeated = deployment.stored(upload.id).is_some() || offset < received;
+        if is_repeated {
             return Ok(());
         }
         let end = u64::from(offset) + bytes.len() as u64;
         if offset > received || bytes.is_empty() || end > u64::from(upload.size) {
             return Err(FailureCode::Conflict.into());
         }
+
         if offset == 0 {
             self.drop_staged();
         }
@@ -76,26 +85,37 @@ impl System {
     /// Returns whether the stored chunks of an upload have its digest.
     pub(super) fn has_upload(&self, upload: CodeUpload) -> bool {
         let chunks = read(&self.store.freeze(), upload.id, CodeLimits::default()).chunks;
-        Digest::of_parts(&chunks.iter().map(|chunk| &**chunk).collect::<Vec<_>>()) == upload.digest
+        let parts: Vec<&[u8]> = chunks.iter().map(|chunk| &**chunk).collect();
+        Digest::of_parts(&parts) == upload.digest
     }
 
     /// Makes stored code the active code, and drops the code that is now two versions old.
     pub fn activate(&mut self, code: CodeUpload, limits: CodeLimits) {
         let deployment = &mut self.registers.deployment;
-        (deployment.version, deployment.limits, deployment.failed) = (deployment.version + 1, limits, None);
+        deployment.version += 1;
+        deployment.limits = limits;
+        deployment.failed = None;
         if deployment.active == Some(code) {
             return;
         }
-        deployment.staged.take_if(|staged| staged.upload == code);
-        let retired = std::mem::replace(&mut deployment.previous, deployment.active.replace(code));
-        if let Some(retired) = retired.filter(|retired| *retired != code) {
+
+        if deployment.staged.is_some_and(|staged| staged.upload == code) {
+            deployment.staged = None;
+        }
+        let retired = deployment.previous;
+        deployment.previous = deployment.active;
+        deployment.active = Some(code);
+        // In a rollback, the previous code becomes the active one and must keep its chunks.
+        if let Some(retired) = retired
+            && retired != code
+        {
             self.drop_chunks(retired.id);
         }
     }
 
     /// Stores what the active code says about itself, so that a replica can serve it without a call.
     pub fn set_description(&mut self, description: Option<Outcome>) {
-        self.open_routes(description.as_ref());
+        self.update_openings(description.as_ref());
         match description {
             Some(description) => self.store.put_unbounded(&[DESCRIPTION], &description.encode()),
             None if self.store.get(&[DESCRIPTION]).is_some() => _ = self.store.delete(&[DESCRIPTION]),
@@ -105,11 +125,11 @@ impl System {
 
     pub(super) fn restore_description(&mut self, value: &Bytes) -> Result<(), &'static str> {
         let description = Outcome::decode(value.clone()).ok().filter(is_result).ok_or("malformed description")?;
-        self.open_routes(Some(&description));
+        self.update_openings(Some(&description));
         Ok(())
     }
 
-    fn open_routes(&mut self, description: Option<&Outcome>) {
+    fn update_openings(&mut self, description: Option<&Outcome>) {
         self.openings = match description {
             Some(Outcome::Replied { reply }) => Openings::parse(reply).into(),
             _ => Default::default(),

@@ -54,13 +54,14 @@ pub(crate) struct Compilation {
 
 impl Compilation {
     fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        out.u64(self.revision).list(&self.voters, |it, out| out.u32(it.get())).u64(self.reported_at.as_millis())
+        out.u64(self.revision).list(&self.voters, |voter, out| out.u32(voter.get())).u64(self.reported_at.as_millis())
     }
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Compilation {
             revision: reader.u64("revision")?,
-            voters: reader.list(BYZANTINE_VOTERS_MAX, "the number of voters", |it| it.u32("voter").map(Slot::new))?,
+            voters: reader
+                .list(BYZANTINE_VOTERS_MAX, "the number of voters", |reader| reader.u32("voter").map(Slot::new))?,
             reported_at: reader.log_time("time of the reports")?,
         })
     }
@@ -90,7 +91,8 @@ impl System {
     /// Returns the council, and the resolution with this number. 0 stands for the last one.
     pub fn council_status(&self, number: u64) -> CouncilStatus {
         let mut status = CouncilStatus::default();
-        (status.council, status.passed) = (self.council(), self.agenda().unwrap_or_default().passed);
+        status.council = self.council();
+        status.passed = self.agenda().unwrap_or_default().passed;
         status.resolution = self.resolution(if number == 0 { status.passed } else { number });
         status
     }
@@ -99,13 +101,18 @@ impl System {
     /// never lock itself out.
     pub fn set_council(&mut self, council: &Council) -> Result<(), FailureCode> {
         let keys = || council.members().iter().map(|member| PublicKey(member.key));
-        let new = keys().filter(|key| self.client_key_number(key).is_none()).count();
-        if self.client_keys().count() + new > CLIENT_KEYS_MAX {
+        // All keys are counted first, so that a refusal changes nothing.
+        let new_keys = keys().filter(|key| self.client_key_number(key).is_none()).count();
+        if self.client_keys().count() + new_keys > CLIENT_KEYS_MAX {
             return Err(FailureCode::TooManyKeys);
         }
-        keys().try_for_each(|key| self.add_client_key(&key))?;
+        for key in keys() {
+            self.add_client_key(&key)?;
+        }
+
         // Nothing has checked that this code has its hash, and it would stand in for an approved upload of that hash.
-        if self.agenda().is_none() {
+        let is_first_council = self.agenda().is_none();
+        if is_first_council {
             self.drop_staged();
         }
         for former in self.council().iter().flat_map(Council::members) {
@@ -113,6 +120,7 @@ impl System {
                 self.revoke_client_key(&PublicKey(former.key));
             }
         }
+
         self.store.put(&[COUNCIL], &Writer::encode(|out| council.write(out)));
         let agenda = self.agenda().unwrap_or_default();
         self.set_agenda(Agenda { revision: agenda.revision + 1, ..agenda });
@@ -121,7 +129,8 @@ impl System {
 
     /// Records a resolution, and permits its next request. The rest of any earlier one is void from then on.
     pub fn put_resolution(&mut self, resolution: &Resolution) {
-        let (passed, agenda) = (resolution.proposal.number, self.agenda().unwrap_or_default());
+        let passed = resolution.proposal.number;
+        let agenda = self.agenda().unwrap_or_default();
         self.store.put(&key(RESOLUTIONS, &[&passed.to_be_bytes()]), &Writer::encode(|out| resolution.write(out)));
         self.set_agenda(Agenda { passed, revision: agenda.revision + 1, permit: resolution.permit(), ..agenda });
     }
@@ -130,29 +139,37 @@ impl System {
     pub fn finish_step(&mut self, number: u64) {
         let Some(mut resolution) = self.resolution(number) else { return };
         resolution.done += 1;
-        let last = self.council_status(0).resolution.filter(|last| last.proposal.number != number);
+        let last = self.council_status(0).resolution;
         self.put_resolution(&resolution);
-        last.iter().for_each(|last| self.put_resolution(last));
+        // That has made this resolution the last one. If a later one has passed, it must take that place again.
+        if let Some(last) = last
+            && last.proposal.number != number
+        {
+            self.put_resolution(&last);
+        }
     }
 
     /// Returns the code whose activation is permitted at the time `now`, if executing that needs it compiled.
     pub fn permitted_code(&self, now: LogTime) -> Option<(CodeId, CodeLimits)> {
         let agenda = self.agenda()?;
-        let (permit, resolution) = (agenda.permit?, self.resolution(agenda.passed)?);
+        let permit = agenda.permit?;
+        let resolution = self.resolution(agenda.passed)?;
         let Step::Request(request) = resolution.proposal.steps.get(resolution.done as usize)? else { return None };
         let Ok(Command::ActivateCode { id, limits, expected_version }) = Command::decode(&**request) else {
             return None;
         };
         let deployment = &self.registers.deployment;
         let is_due = expected_version >= deployment.version && deployment.stored(id).is_some();
-        (is_due && permit.covers(request, now)).then_some((id, limits))
+        if is_due && permit.covers(request, now) { Some((id, limits)) } else { None }
     }
 
     /// Returns the reports about the permitted code.
     pub fn compilation(&self) -> Compilation {
         let revision = self.agenda().unwrap_or_default().revision;
-        let stored = self.decoded(&COMPILATION, Compilation::read).filter(|it| it.revision == revision);
-        stored.unwrap_or(Compilation { revision, voters: Vec::new(), reported_at: LogTime::default() })
+        match self.decoded(&COMPILATION, Compilation::read) {
+            Some(stored) if stored.revision == revision => stored,
+            _ => Compilation { revision, voters: Vec::new(), reported_at: LogTime::default() },
+        }
     }
 
     /// Stores a voter's report, unless it is for another permit. Returns false if the signer is not a voter.
@@ -166,6 +183,8 @@ impl System {
         let Ok(voter) = signer.voter_in(members) else { return false };
         let mut compilation = self.compilation();
         if compilation.revision == report.revision && !compilation.voters.contains(&voter) {
+            // The wait for the other voters starts with the report that completes a quorum. Later ones do not extend
+            // it.
             if compilation.voters.len() < members.quorum() {
                 compilation.reported_at = now;
             }
@@ -179,7 +198,9 @@ impl System {
     pub fn claim_snapshot(&mut self, height: Height, now: LogTime) -> Result<(), Height> {
         let agenda = self.agenda().unwrap_or_default();
         let (last, time) = agenda.snapshot;
-        if last != height && now.as_millis().saturating_sub(time.as_millis()) < REQUESTED_SNAPSHOT_PAUSE_MS {
+        let is_too_soon = now.as_millis().saturating_sub(time.as_millis()) < REQUESTED_SNAPSHOT_PAUSE_MS;
+        // Several clients may ask in the same block.
+        if is_too_soon && last != height {
             return Err(last);
         }
         self.set_agenda(Agenda { snapshot: (height, now), ..agenda });
@@ -194,10 +215,14 @@ impl System {
 pub(super) fn check(key: &[u8], value: &Bytes) -> Result<(), &'static str> {
     let is_valid = match key {
         [COUNCIL] => Reader::decode(value.clone(), Council::read).is_ok(),
-        [AGENDA] => Reader::decode(value.clone(), Agenda::read).is_ok_and(|it| it.passed.max(it.revision) < 1 << 63),
+        [AGENDA] => {
+            Reader::decode(value.clone(), Agenda::read).is_ok_and(|agenda| agenda.passed.max(agenda.revision) < 1 << 63)
+        }
         _ if key == COMPILATION => Reader::decode(value.clone(), Compilation::read).is_ok(),
-        [RESOLUTIONS, number @ ..] => Reader::decode(value.clone(), Resolution::read)
-            .is_ok_and(|it| number == it.proposal.number.to_be_bytes() && it.done as usize <= it.proposal.steps.len()),
+        [RESOLUTIONS, number @ ..] => Reader::decode(value.clone(), Resolution::read).is_ok_and(|resolution| {
+            let is_under_its_number = number == resolution.proposal.number.to_be_bytes();
+            is_under_its_number && resolution.done as usize <= resolution.proposal.steps.len()
+        }),
         _ => false,
     };
     if is_valid { Ok(()) } else { Err("malformed entry of the council") }

@@ -7,7 +7,7 @@
 //! level, all that exist while the worker may be of an earlier release, and those of a restored service until its
 //! delivery resumes. The original of that service may have fired the same timers, and sent the same messages.
 //!
-//! Each message has at most one timer, that of its [job](super::Job::Answer). [`System::schedule`] sets it.
+//! Each message has at most one timer, that of its [job](super::Job::Answer). [`System::set_message_timer`] sets it.
 
 use bytes::Bytes;
 use lockstep_types::attempt::{AttemptId, CAUSE_BYTES_MAX, Conclusion, Effect, Event, History, Reply, Report};
@@ -63,7 +63,9 @@ impl Stamp {
     }
 
     fn age_ms(self, now: Stamp) -> u64 {
-        now.time.as_millis().saturating_sub(self.time.as_millis()).max(now.clock.saturating_sub(self.clock) / 1000)
+        let by_time = now.time.as_millis().saturating_sub(self.time.as_millis());
+        let by_clock = now.clock.saturating_sub(self.clock) / 1000;
+        by_time.max(by_clock)
     }
 
     fn has_come(self, now: Stamp) -> bool {
@@ -98,7 +100,8 @@ impl Stop {
     }
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (what, stops) = ("cause of a stop", [Stop::Deadline, Stop::ByMachine, Stop::ByAdmin]);
+        let what = "cause of a stop";
+        let stops = [Stop::Deadline, Stop::ByMachine, Stop::ByAdmin];
         let tag = reader.u8(what)?;
         stops.get(usize::from(tag)).copied().ok_or(DecodeError::UnknownTag { what, tag })
     }
@@ -122,13 +125,15 @@ pub(super) struct Delivery {
     /// The form of the key in that attempt, or else in the last one.
     key_form: u32,
     last_error: Option<(LogTime, String)>,
+    /// From when no further attempt begins, and why.
     stop: Option<(Stamp, Stop)>,
 }
 
 impl Delivery {
     /// Returns the service clock from which no attempt is on its way.
     fn quiet_at(&self) -> u64 {
-        self.running.map_or(0, |(_, until)| until).max(self.others_until)
+        let running_until = self.running.map_or(0, |(_, until)| until);
+        running_until.max(self.others_until)
     }
 
     fn is_stopped(&self, now: Stamp) -> bool {
@@ -140,7 +145,8 @@ impl Delivery {
     }
 
     fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        self.last.write(out.option(self.turn, |queue, out| out.raw(&queue))).u32(self.count);
+        out.option(self.turn, |queue, out| out.raw(&queue));
+        self.last.write(out).u32(self.count);
         out.option(self.running, |(began, until), out| began.write(out).u64(until)).u64(self.others_until);
         out.option(self.uncertain_since, Stamp::write).u32(self.key_form);
         out.option(self.last_error.as_ref(), |(time, cause), out| out.u64(time.as_millis()).bytes(cause.as_bytes()));
@@ -149,34 +155,46 @@ impl Delivery {
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Delivery {
-            turn: reader.option(|it| it.array("order key"))?,
+            turn: reader.option(|reader| reader.array("order key"))?,
             last: AttemptId::read(reader)?,
             count: reader.u32("attempts")?,
-            running: reader.option(|it| Ok((Stamp::read(it)?, it.u64("end of an attempt")?)))?,
+            running: reader.option(|reader| Ok((Stamp::read(reader)?, reader.u64("end of an attempt")?)))?,
             others_until: reader.u64("end of an attempt")?,
             uncertain_since: reader.option(Stamp::read)?,
             key_form: reader.u32("key form")?,
-            last_error: reader.option(|it| Ok((it.log_time("time")?, it.text(CAUSE_BYTES_MAX, "cause")?)))?,
-            stop: reader.option(|it| Ok((Stamp::read(it)?, Stop::read(it)?)))?,
+            last_error: reader
+                .option(|reader| Ok((reader.log_time("time")?, reader.text(CAUSE_BYTES_MAX, "cause")?)))?,
+            stop: reader.option(|reader| Ok((Stamp::read(reader)?, Stop::read(reader)?)))?,
         })
     }
 
     /// Returns when the destination may first have acted, apart from a running attempt.
     fn uncertain_since(&self, message: &Message, tracking: Tracking) -> Option<Stamp> {
-        let since = match !tracking.covers(message) && !planted!("untracked-message-certain") {
-            true => Some(Stamp { time: message.sent_at, clock: self.uncertain_since.map_or(u64::MAX, |it| it.clock) }),
-            false => self.uncertain_since,
-        };
-        since.filter(|_| !message.request.is_safe())
+        // A safe request has no effect at its destination.
+        if message.request.is_safe() {
+            return None;
+        }
+        let is_untracked = !tracking.covers(message) && !planted!("untracked-message-certain");
+        if !is_untracked {
+            return self.uncertain_since;
+        }
+        // An attempt may have begun as soon as the message was sent. The service clock of that moment is not on record,
+        // and with the maximum in its place only the time of day decides the age.
+        let clock = self.uncertain_since.map_or(u64::MAX, |since| since.clock);
+        Some(Stamp { time: message.sent_at, clock })
     }
 
     pub(super) fn history(&self, message: &Message, tracking: Tracking) -> History {
         let mut history = History::default();
-        (history.attempts, history.is_running) = (self.count, self.running.is_some());
+        history.attempts = self.count;
+        history.is_running = self.running.is_some();
         history.is_uncertain = self.uncertain_since(message, tracking).is_some();
         history.last_error = self.last_error.clone();
-        history.deadline = self.stop.filter(|(_, stop)| *stop == Stop::Deadline).map(|(at, _)| at.time);
-        history.is_cancelled = self.stop.is_some_and(|(_, stop)| stop != Stop::Deadline);
+        match self.stop {
+            Some((at, Stop::Deadline)) => history.deadline = Some(at.time),
+            Some((_, Stop::ByMachine | Stop::ByAdmin)) => history.is_cancelled = true,
+            None => {}
+        }
         history
     }
 }
@@ -259,21 +277,22 @@ impl System {
         self.decoded(&record.key(DELIVERIES), Delivery::read).unwrap_or_default()
     }
 
-    fn save(&mut self, record: &Record, delivery: &Delivery) {
+    fn save_delivery(&mut self, record: &Record, delivery: &Delivery) {
         self.store.put(&record.key(DELIVERIES), &Writer::encode(|out| delivery.write(out)));
     }
 
     /// Puts a new message into the queue of its order key.
     pub(super) fn take_turn(&mut self, record: &Record, queue: Queue) {
         self.store.put(&key(TURNS, &[&queue, &record.message.key.id.to_be_bytes()]), &[]);
-        self.save(record, &Delivery { turn: Some(queue), ..Delivery::default() });
+        self.save_delivery(record, &Delivery { turn: Some(queue), ..Delivery::default() });
     }
 
     /// Returns whether the handler has succeeded for all earlier messages with the order key of this one.
     pub(super) fn has_turn(&self, destination: &str, id: u64) -> bool {
-        let turn = self.decoded(&numbered(DELIVERIES, destination, id), Delivery::read).and_then(|it| it.turn);
-        turn.and_then(|queue| self.first_in_queue(&key(TURNS, &[&queue]))).is_none_or(|first| first == id)
-            || planted!("answer-overtakes")
+        let delivery = self.decoded(&numbered(DELIVERIES, destination, id), Delivery::read);
+        let Some(queue) = delivery.and_then(|delivery| delivery.turn) else { return true };
+        let first = self.first_in_queue(&key(TURNS, &[&queue]));
+        first.is_none_or(|first| first == id) || planted!("answer-overtakes")
     }
 
     /// Drops the entry of a removed message, and passes its turn on.
@@ -281,11 +300,12 @@ impl System {
         let Some(delivery) = self.decoded(&record.key(DELIVERIES), Delivery::read) else { return };
         self.store.delete(&record.key(DELIVERIES));
         self.cancel_timer(&record.job().timer());
+
         let Some(queue) = delivery.turn else { return };
         self.store.delete(&key(TURNS, &[&queue, &record.message.key.id.to_be_bytes()]));
-        let next = self.first_in_queue(&key(TURNS, &[&queue]));
-        match next.and_then(|id| self.message(&record.message.destination, id)) {
-            Some((next, MessageState::Held(_))) => self.schedule(&next, self.delivery(&next).quiet_at()),
+        let Some(next_id) = self.first_in_queue(&key(TURNS, &[&queue])) else { return };
+        match self.message(&record.message.destination, next_id) {
+            Some((next, MessageState::Held(_))) => self.set_message_timer(&next, self.delivery(&next).quiet_at()),
             Some((next, MessageState::Waiting)) => self.release(&next),
             _ => {}
         }
@@ -295,7 +315,9 @@ impl System {
     pub(super) fn reset_attempts(&mut self, record: &Record) {
         let delivery = self.delivery(record);
         if delivery.count > 0 {
-            self.save(record, &Delivery { count: delivery.running.is_some().into(), ..delivery });
+            // A running attempt is the first of the new count.
+            let count = if delivery.running.is_some() { 1 } else { 0 };
+            self.save_delivery(record, &Delivery { count, ..delivery });
         }
     }
 
@@ -305,98 +327,130 @@ impl System {
         let (effect, conclusion) = match &report.event {
             Event::Begin { within_ms, key_form } => {
                 let until = now.after((*within_ms).into()).clock;
-                return Progressed::Reply(self.begin(record, delivery, report.attempt, (now, until), *key_form));
+                return Progressed::Reply(self.begin(record, delivery, report.attempt, now, until, *key_form));
             }
             Event::End(effect, conclusion) => (*effect, conclusion),
         };
+
         let is_result = matches!(conclusion, Conclusion::Result(_));
         if delivery.last != report.attempt && !is_result {
             // Another attempt has overtaken this one, and has already counted it as uncertain.
             return Progressed::Reply(delivery.pending(true));
         }
+
+        // End the running attempt. There is none if the report is a repeated one.
         let began = delivery.running.take().map(|(began, _)| began);
-        if let (Some(_), Effect::Ongoing(ms)) = (began, effect)
+        let was_running = began.is_some();
+        if was_running
+            && let Effect::Ongoing(ms) = effect
             && !planted!("failure-overtakes-lost-attempt")
         {
             delivery.others_until = delivery.others_until.max(now.after(ms.into()).clock);
         }
-        delivery.count = delivery.count.saturating_sub((began.is_some() && effect == Effect::Skipped).into());
+        if was_running && effect == Effect::Skipped {
+            delivery.count = delivery.count.saturating_sub(1);
+        }
+
+        // Every conclusion but a retry gives an answer.
         let is_uncertain = delivery.uncertain_since(&record.message, self.outbox.tracking).is_some();
         if let Some(mut answer) = report.answer(delivery.count, is_uncertain && !planted!("refusal-hides-attempt")) {
             if let Some(details) = &mut answer.details {
                 details.is_uncertain &= !record.message.request.is_safe();
             }
+            // Only a failure waits for the attempts that may still be on their way.
             let quiet_at = if answer.result.is_ok() { 0 } else { delivery.quiet_at() };
             return Progressed::Answer(Box::new(Ended { answer, quiet_at }));
         }
-        if let (Some(began), Conclusion::Retry(cause)) = (began, conclusion) {
-            delivery.uncertain_since = delivery.uncertain_since.or(effect.may_have_acted().then_some(began));
+
+        if let Some(began) = began
+            && let Conclusion::Retry(cause) = conclusion
+        {
+            if effect.may_have_acted() {
+                delivery.uncertain_since.get_or_insert(began);
+            }
             if effect != Effect::Skipped {
                 delivery.last_error = Some((now.time, cause.clone()));
             }
-            self.save(record, &delivery);
+            self.save_delivery(record, &delivery);
         }
-        Progressed::Reply(self.unless_stopped(record, &delivery, now).unwrap_or(delivery.pending(false)))
+        if self.leave_to_timer_if_stopped(record, &delivery, now) {
+            return Progressed::Reply(Reply::Done);
+        }
+        Progressed::Reply(delivery.pending(false))
     }
 
+    /// Decides whether a worker may make an attempt, which will be over by the service clock `until`, and records it.
     fn begin(
         &mut self,
         record: &Record,
         mut delivery: Delivery,
         id: AttemptId,
-        span: (Stamp, u64),
-        form: u32,
+        now: Stamp,
+        until: u64,
+        key_form: u32,
     ) -> Reply {
-        let (now, _) = span;
-        // A repeated request may be a late copy, so its attempt may be on its way even if the message was stopped since.
-        if delivery.last != id || delivery.running.is_none() {
-            if let Some(reply) = self.unless_stopped(record, &delivery, now) {
-                return reply;
+        // A repeated request may be a late copy, so its attempt may be on its way even if the message was stopped
+        // since.
+        let is_repeated = delivery.last == id && delivery.running.is_some();
+        if !is_repeated {
+            if self.leave_to_timer_if_stopped(record, &delivery, now) {
+                return Reply::Done;
             }
-            let is_held_back = !self.offers(&record.message.destination);
-            if is_held_back || delivery.last.number.checked_add(1) != Some(id.number) {
+            let is_held_back = !self.may_deliver_to(&record.message.destination);
+            let is_next = delivery.last.number.checked_add(1) == Some(id.number);
+            if is_held_back || !is_next {
                 return delivery.pending(is_held_back || delivery.running.is_some());
             }
-            if let Some((began, until)) = delivery.running.filter(|_| !planted!("overtaken-attempt-forgotten")) {
-                delivery.uncertain_since.get_or_insert(began);
-                delivery.others_until = delivery.others_until.max(until);
+
+            // The new attempt overtakes a running one, which may have acted and may still be on its way.
+            if let Some((overtaken_began, overtaken_until)) = delivery.running
+                && !planted!("overtaken-attempt-forgotten")
+            {
+                delivery.uncertain_since.get_or_insert(overtaken_began);
+                delivery.others_until = delivery.others_until.max(overtaken_until);
             }
             if delivery.uncertain_since.is_none() {
-                delivery.key_form = form;
+                delivery.key_form = key_form;
             }
-            delivery.running = Some(span);
-            (delivery.last, delivery.count) = (id, delivery.count.saturating_add(1));
-            self.save(record, &delivery);
+            delivery.running = Some((now, until));
+            delivery.last = id;
+            delivery.count = delivery.count.saturating_add(1);
+            self.save_delivery(record, &delivery);
         }
+
         let uncertain_since = delivery.uncertain_since(&record.message, self.outbox.tracking);
         Reply::Granted {
             count: delivery.count,
             uncertain_for_ms: uncertain_since.map(|since| since.age_ms(now)),
-            is_key_changed: uncertain_since.is_some() && delivery.key_form != form,
+            is_key_changed: uncertain_since.is_some() && delivery.key_form != key_form,
         }
     }
 
-    /// Leaves a stopped message to its timer.
-    fn unless_stopped(&mut self, record: &Record, delivery: &Delivery, now: Stamp) -> Option<Reply> {
-        (delivery.is_stopped(now) && !planted!("stopped-message-sent")).then(|| {
-            self.schedule(record, delivery.quiet_at());
-            Reply::Done
-        })
+    /// Returns whether a message is stopped. If so, this sets its timer, whose job passes the failure to the machine.
+    fn leave_to_timer_if_stopped(&mut self, record: &Record, delivery: &Delivery, now: Stamp) -> bool {
+        let is_stopped = delivery.is_stopped(now) && !planted!("stopped-message-sent");
+        if is_stopped {
+            self.set_message_timer(record, delivery.quiet_at());
+        }
+        is_stopped
     }
 
     /// Returns the message with this id, whatever its destination is.
     pub fn find_message(&self, id: u64) -> Option<(Record, MessageState)> {
-        let has = |destination: &&String| self.store.get(&numbered(MESSAGES, destination, id)).is_some();
-        self.message(self.outbox.backlogs.keys().find(has)?, id)
+        let has_message = |destination: &&String| self.store.get(&numbered(MESSAGES, destination, id)).is_some();
+        let destination = self.outbox.backlogs.keys().find(has_message)?;
+        self.message(destination, id)
     }
 
     /// Lets no attempt begin after a delay. The earliest stop counts. The message must not have an answer.
     pub fn stop(&mut self, record: &Record, stop: Stop, delay_ms: u64, now: Stamp) {
-        let (mut delivery, at) = (self.delivery(record), now.after(delay_ms.min(DEADLINE_MS_MAX)));
-        if !delivery.is_stopped(now) && delivery.stop.is_none_or(|(earlier, _)| at.clock < earlier.clock) {
+        let mut delivery = self.delivery(record);
+        let at = now.after(delay_ms.min(DEADLINE_MS_MAX));
+        let is_earliest = delivery.stop.is_none_or(|(other, _)| at.clock < other.clock);
+        if is_earliest && !delivery.is_stopped(now) {
             delivery.stop = Some((at, stop));
-            self.save(record, &delivery);
-            self.schedule(record, at.clock);
+            self.save_delivery(record, &delivery);
+            self.set_message_timer(record, at.clock);
         }
     }
 
@@ -406,26 +460,32 @@ impl System {
         let delivery = self.delivery(record);
         let (at, stop) = delivery.stop?;
         let quiet_at = if planted!("stop-overtakes-attempt") { 0 } else { delivery.quiet_at() };
-        if !at.has_come(now) || now.clock < quiet_at {
-            self.schedule(record, if at.has_come(now) { quiet_at } else { at.clock });
+        if !at.has_come(now) {
+            self.set_message_timer(record, at.clock);
             return None;
         }
+        if now.clock < quiet_at {
+            self.set_message_timer(record, quiet_at);
+            return None;
+        }
+
         if !self.outbox.tracking.covers(&record.message) {
             // A worker that does not ask before it sends may hold the message.
             self.next_generation();
         }
         let is_uncertain = delivery.uncertain_since(&record.message, self.outbox.tracking).is_some()
             || (delivery.running.is_some() && !record.message.request.is_safe());
-        let mut answer = record.message.answer(Err(match &delivery.last_error {
+        let reason = match &delivery.last_error {
             Some((_, cause)) => format!("{}; the last error was: {cause}", stop.reason()),
             None => stop.reason().to_owned(),
-        }));
+        };
+        let mut answer = record.message.answer(Err(reason));
         answer.details = Some(Details::new(delivery.count, is_uncertain, None));
         Some(Ended { answer, quiet_at: 0 })
     }
 
     /// Returns an answer that was held.
-    pub fn held(&self, record: &Record, answer: Answer) -> Ended {
+    pub fn held_answer(&self, record: &Record, answer: Answer) -> Ended {
         Ended { answer, quiet_at: self.delivery(record).quiet_at() }
     }
 
@@ -436,27 +496,31 @@ impl System {
 
     /// Ends the delivery of a message, and keeps its answer until the handler may get it.
     pub fn hold(&mut self, record: &Record, Ended { answer, quiet_at }: Ended) {
-        self.save(record, &Delivery { running: None, others_until: quiet_at, ..self.delivery(record) });
+        self.save_delivery(record, &Delivery { running: None, others_until: quiet_at, ..self.delivery(record) });
         self.set_answer(record, &MessageState::Held(answer));
-        match self.has_turn(&record.message.destination, record.message.key.id) {
-            true => self.schedule(record, quiet_at),
-            false => self.cancel_timer(&record.job().timer()),
+        if self.has_turn(&record.message.destination, record.message.key.id) {
+            self.set_message_timer(record, quiet_at);
+        } else {
+            // `forget_delivery` sets the timer when it passes the turn to this message.
+            self.cancel_timer(&record.job().timer());
         }
     }
 
     /// Sets the timer of a message to this service clock.
-    fn schedule(&mut self, record: &Record, clock: u64) {
-        self.set_timer(&record.job().timer(), clock.saturating_sub(self.registers.clock).div_ceil(1000));
+    fn set_message_timer(&mut self, record: &Record, clock: u64) {
+        let delay_ms = clock.saturating_sub(self.registers.clock).div_ceil(1000);
+        self.set_timer(&record.job().timer(), delay_ms);
     }
 
     /// Validates an entry of one of this module's tables.
     pub(super) fn restore_delivery(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
         let is_valid = Reader::decode(value.clone(), |reader| match key {
-            [UNTRACKED] => reader.array("id").map(|id| {
-                let id = u64::from_le_bytes(id);
+            [UNTRACKED] => {
+                let id = u64::from_le_bytes(reader.array("id")?);
                 let tracking = if id == u64::MAX { Tracking::Suspended } else { Tracking::After(id) };
-                std::mem::replace(&mut self.outbox.tracking, tracking) == Tracking::NotStarted
-            }),
+                let previous = std::mem::replace(&mut self.outbox.tracking, tracking);
+                Ok(previous == Tracking::NotStarted)
+            }
             [DELIVERIES, rest @ ..] => Delivery::read(reader).map(|_| is_numbered(rest)),
             [TURNS, rest @ ..] => Ok(rest.len() == size_of::<(Queue, u64)>()),
             _ => Ok(false),

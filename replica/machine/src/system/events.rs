@@ -31,9 +31,11 @@ impl System {
 
     /// Drops the oldest events until the history fits its limits.
     pub(super) fn compact_events(&mut self) {
-        while self.totals.event_bytes > self.retention.event_bytes.max(self.block.floor.events)
-            && let Some((sequence, bytes)) = self.oldest_event().filter(|(sequence, _)| !self.keeps_event(*sequence))
-        {
+        while self.totals.event_bytes > self.retention.event_bytes.max(self.block.floor.events) {
+            let Some((sequence, bytes)) = self.oldest_event() else { break };
+            if self.keeps_event(sequence) {
+                break;
+            }
             self.totals.events -= 1;
             self.totals.event_bytes -= bytes;
             self.store.delete(&key(EVENTS, &[&sequence.to_be_bytes()]));
@@ -43,36 +45,44 @@ impl System {
 
     /// Returns the number and the size of the oldest event.
     fn oldest_event(&self) -> Option<(u64, u64)> {
-        let (sequence, value) = self.first::<EVENTS>()?;
-        Some((split_number(&sequence)?.0, event_bytes(&value)))
+        let (entry, value) = self.first::<EVENTS>()?;
+        let (sequence, _) = split_number(&entry)?;
+        Some((sequence, event_bytes(&value)))
     }
 
     /// Returns the lowest number after which the history is complete.
     pub(super) fn compacted_event(&self) -> u64 {
-        let (newest, (before, last)) = (self.registers.last_event, self.totals.event_run);
+        let newest = self.registers.last_event;
         let by_count = newest.saturating_sub(self.totals.events);
-        match last == newest {
-            _ if self.level() < FeatureLevel::CLOCKS => by_count,
-            true => by_count.max(before),
-            false => newest,
+        // Below this level, no restore skips numbers, so the count tells where the history starts.
+        if self.level() < FeatureLevel::CLOCKS {
+            return by_count;
         }
+        let (before_run, last_of_run) = self.totals.event_run;
+        // The newest number is that of no event if a restore has skipped to it.
+        if last_of_run == newest { by_count.max(before_run) } else { newest }
     }
 
     /// Returns the next events above `after`, up to a page.
     pub fn event_page(&self, after: u64) -> EventPage {
-        let (status, store, mut bytes) = (self.status(), self.store.freeze(), 0);
+        let status = self.status();
+        let store = self.store.freeze();
         let may_read = after >= status.compacted_event || self.level() >= FeatureLevel::CLOCKS;
-        let events = self::after(&store, after, status.compacted_event).filter(|_| may_read);
-        let fits = |event: &MachineEvent| {
-            let fits = bytes < PAGE_BYTES;
-            bytes += event_bytes(&event.payload);
-            fits
-        };
-        EventPage {
-            compacted: status.compacted_event,
-            last: status.last_event,
-            events: events.into_iter().flatten().take_while(fits).collect(),
+
+        let mut events = Vec::new();
+        if let Some(following) = self::after(&store, after, status.compacted_event)
+            && may_read
+        {
+            let mut bytes = 0;
+            for event in following {
+                if bytes >= PAGE_BYTES {
+                    break;
+                }
+                bytes += event_bytes(&event.payload);
+                events.push(event);
+            }
         }
+        EventPage { compacted: status.compacted_event, last: status.last_event, events }
     }
 
     pub(super) fn restore_event(&mut self, sequence: &[u8], value: &Bytes) -> Result<(), &'static str> {
@@ -85,9 +95,11 @@ impl System {
         Ok(())
     }
 
+    /// Adds an event to the totals. It must be newer than all that they count.
     fn count_event(&mut self, sequence: u64, value: &[u8]) {
-        let (before, last) = self.totals.event_run;
-        self.totals.event_run = (if sequence == last + 1 { before } else { sequence - 1 }, sequence);
+        let (before_run, last_of_run) = self.totals.event_run;
+        let continues_run = sequence == last_of_run + 1;
+        self.totals.event_run = if continues_run { (before_run, sequence) } else { (sequence - 1, sequence) };
         self.totals.events += 1;
         self.totals.event_bytes += event_bytes(value);
     }
@@ -103,16 +115,25 @@ pub(super) fn after(store: &FrozenStore, after: u64, compacted: u64) -> Option<i
     let after = if planted!("event-repeated") { after.saturating_sub(1) } else { after };
     let start = key(EVENTS, &[&after.to_be_bytes()]);
     let entries = store.range(Bound::Excluded(&start), Bound::Excluded(&[EVENTS + 1]));
-    let stored = entries.filter_map(|(key, value)| decode(&key[1..], &value.to_bytes())).zip(1..);
-    let consecutive = stored.take_while(move |(event, count)| is_complete || event.sequence - after == *count);
+    let stored = entries.filter_map(|(key, value)| decode(&key[1..], &value.to_bytes()));
+
+    // Where the history may have gaps, the n-th event must have the number `after + n`.
+    let counted = stored.zip(1..);
+    let consecutive = counted.take_while(move |(event, count)| is_complete || event.sequence - after == *count);
     let mut events = consecutive.map(|(event, _)| event).peekable();
-    (is_complete || events.peek().is_some()).then_some(events)
+    if !is_complete && events.peek().is_none() {
+        return None;
+    }
+    Some(events)
 }
 
 fn decode(sequence: &[u8], value: &Bytes) -> Option<MachineEvent> {
     let (sequence, []) = split_number(sequence)? else { return None };
     let (topic_bytes, rest) = value.split_first()?;
-    let (topic, payload) = rest.split_at_checked(usize::from(*topic_bytes)).filter(|(topic, _)| is_topic(topic))?;
+    let (topic, payload) = rest.split_at_checked(usize::from(*topic_bytes))?;
+    if !is_topic(topic) {
+        return None;
+    }
     Some(MachineEvent {
         sequence,
         topic: String::from_utf8_lossy(topic).into_owned(),

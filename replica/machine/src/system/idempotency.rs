@@ -6,6 +6,16 @@
 //!
 //! A full table has a *reserve*, so that the client which has filled it stops only itself. A [`Source`] may add a key
 //! while it holds less than is left of the reserve. However many take from it, some is thus left for the next.
+//!
+//! Each key has two entries. If `order-7` is the 41st key, and its request is executed when the clock is at 90 s:
+//!
+//! ```text
+//! k "order-7"          ->  digest of the request, outcome
+//! l 41, source, size   ->  90 s, "order-7"
+//! ```
+//!
+//! A retry reads the first entry. The second one orders the keys by age, so the oldest key is the first in its table.
+//! Its source and size, which only a request with a source has, give the *holdings*: how much each source holds.
 
 use std::ops::{Bound, Range};
 
@@ -16,7 +26,7 @@ use lockstep_types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 use lockstep_types::source::Source;
 use lockstep_types::{DecodeError, Digest, Failure, FailureCode, FeatureLevel, Outcome, planted};
 
-use super::retention::Room;
+use super::retention::{Retention, Room};
 use super::{System, key, split_number};
 use crate::executor::REPLY_BYTES_MAX;
 
@@ -78,18 +88,22 @@ impl System {
     /// Returns whether a source may add a key to the full table. The first half of the reserve also serves the modest
     /// connections of a greedy client, because all programs behind one address are one client.
     pub fn has_reserve_for(&self, Source { client, connection }: Source) -> bool {
-        let (max, held) =
-            (self.key_bytes_max(self.block.room), |holder| self.key_holdings.get(&holder).copied().unwrap_or(0));
-        let reserve = max / RESERVE_DIVISOR;
-        let left = max.saturating_add(reserve).saturating_sub(self.totals.key_bytes);
-        held((client, None)) < left || held((client, Some(connection))) < left.saturating_sub(reserve / 2)
+        let bytes_max = self.key_bytes_max(self.block.room);
+        let reserve = bytes_max / RESERVE_DIVISOR;
+        let reserve_left = bytes_max.saturating_add(reserve).saturating_sub(self.totals.key_bytes);
+        let first_half_left = reserve_left.saturating_sub(reserve / 2);
+        let held_by = |holder| self.key_holdings.get(&holder).copied().unwrap_or(0);
+        held_by((client, None)) < reserve_left || held_by((client, Some(connection))) < first_half_left
     }
 
-    /// Adds the size of a key to the holdings of its source, or subtracts it if `sign` is -1, if it is among the newest.
-    /// `entry` is the key of its entry by age, without the table.
+    /// Adds the size of a key to the holdings of its source, or subtracts it if `sign` is -1, if it is among the
+    /// newest. `entry` is the key of its entry by age, without the table.
     fn count_holding(&mut self, entry: &[u8], sign: i64) {
-        let held = first_held(self.registers.last_key)..=self.registers.last_key;
-        let Some((_, holding)) = split_number(entry).filter(|(number, _)| held.contains(number)) else { return };
+        let newest = first_held(self.registers.last_key)..=self.registers.last_key;
+        let Some((number, holding)) = split_number(entry) else { return };
+        if !newest.contains(&number) {
+            return;
+        }
         let Some((Source { client, connection }, bytes)) = read_holding(holding) else { return };
         for holder in [(client, None), (client, Some(connection))] {
             let held = self.key_holdings.entry(holder).or_default();
@@ -106,7 +120,8 @@ impl System {
 
     /// Counts the holdings of imported keys, once the number of the newest is known.
     pub fn count_imported_holdings(&mut self) {
-        self.count_holdings(first_held(self.registers.last_key)..self.registers.last_key + 1, 1);
+        let last_key = self.registers.last_key;
+        self.count_holdings(first_held(last_key)..last_key + 1, 1);
     }
 
     /// Stops counting the keys that the next one pushes out of the newest.
@@ -117,8 +132,10 @@ impl System {
         }
     }
 
+    /// Is [`System::count_holding`] for all keys with these numbers.
     fn count_holdings(&mut self, numbers: Range<u64>, sign: i64) {
-        let [start, end] = [numbers.start, numbers.end].map(|number| key(BY_AGE, &[&number.to_be_bytes()]));
+        let start = key(BY_AGE, &[&numbers.start.to_be_bytes()]);
+        let end = key(BY_AGE, &[&numbers.end.to_be_bytes()]);
         for (entry, _) in self.store.freeze().range(Bound::Included(&start), Bound::Excluded(&end)) {
             self.count_holding(&entry[1..], sign);
         }
@@ -127,8 +144,10 @@ impl System {
     /// Returns the size at which the table is full.
     pub fn key_bytes_max(&self, room: Room) -> u64 {
         let factor = if self.keys_may_grow() { KEY_GROWTH_MAX } else { 1 };
-        let shared = if room.keys > self.retention.key_bytes { room.keys } else { 0 };
-        self.retention.key_bytes.saturating_mul(factor).min(self.registers.quota.table_bytes()).max(shared)
+        let own_bytes = self.retention.key_bytes.saturating_mul(factor).min(self.registers.quota.table_bytes());
+        // The room is never below the fixed size. It is a share of the spare quota only if it is above.
+        let shared_bytes = if room.keys > self.retention.key_bytes { room.keys } else { 0 };
+        own_bytes.max(shared_bytes)
     }
 
     fn keys_may_grow(&self) -> bool {
@@ -137,11 +156,13 @@ impl System {
 
     /// Returns whether young keys may soon fill the table, although the voters have the capacity for more.
     pub fn keys_need_space(&self) -> bool {
-        self.totals.key_bytes >= self.retention.key_bytes / 4 * 3
-            && self.registers.quota.capacity.is_none_or(|it| it.table_bytes > self.retention.key_bytes)
-            && self
-                .oldest_key_age()
-                .is_some_and(|age| age < self.retention.key_age_min + self.retention.key_age_min / 2)
+        let Retention { key_bytes, key_age_min, .. } = self.retention;
+        let is_nearly_full = self.totals.key_bytes >= key_bytes / 4 * 3;
+        let may_have_capacity = self.registers.quota.capacity.is_none_or(|capacity| capacity.table_bytes > key_bytes);
+        if !is_nearly_full || !may_have_capacity {
+            return false;
+        }
+        self.oldest_key_age().is_some_and(|age| age < key_age_min + key_age_min / 2)
     }
 
     /// Returns the microseconds until a key of this age reaches the minimum age, or since then if negative.
@@ -150,26 +171,35 @@ impl System {
     }
 
     pub(super) fn oldest_key_age(&self) -> Option<u64> {
-        let (_, oldest) = (self.totals.keys > 0).then(|| self.first::<BY_AGE>())??;
-        Some(self.registers.clock.saturating_sub(split_number(&oldest)?.0))
+        if self.totals.keys == 0 {
+            return None;
+        }
+        let (_, oldest) = self.first::<BY_AGE>()?;
+        let (first_use, _) = split_number(&oldest)?;
+        Some(self.registers.clock.saturating_sub(first_use))
     }
 
     /// Stores the outcome of a new key.
     pub fn remember(&mut self, name: &[u8], request: Digest, outcome: &Outcome, source: Option<Source>) {
         let mut value = Writer::default();
-        outcome.write(value.raw(request.as_bytes()));
+        value.raw(request.as_bytes());
+        outcome.write(&mut value);
         let value = value.finish();
         self.count_key(name, &value);
         self.store.put_unbounded(&key(BY_KEY, &[name]), &value);
 
+        // Add the entry by age, and count it for its source.
         self.release_oldest_holdings();
         self.registers.last_key += 1;
-        let age = [&self.registers.clock.to_be_bytes(), name].concat();
-        let bytes = (key_bytes(name, &value) as u32).to_be_bytes();
-        let holding = source.map(|source| [&source.to_bytes()[..], &bytes].concat()).unwrap_or_default();
+        let first_use_and_name = [&self.registers.clock.to_be_bytes(), name].concat();
+        let size = (key_bytes(name, &value) as u32).to_be_bytes();
+        let holding = match source {
+            Some(source) => [&source.to_bytes()[..], &size].concat(),
+            None => Vec::new(),
+        };
         let by_age = key(BY_AGE, &[&self.registers.last_key.to_be_bytes(), &holding]);
         self.count_holding(&by_age[1..], 1);
-        self.store.put(&by_age, &age);
+        self.store.put(&by_age, &first_use_and_name);
     }
 
     /// Removes a bounded number of keys that have outlasted their period, or the minimum age if the table has grown.
@@ -182,26 +212,31 @@ impl System {
         }
     }
 
+    /// Returns whether the table has grown beyond the room for keys that are older than their minimum age.
     fn have_keys_grown(&self) -> bool {
         self.keys_may_grow() && self.totals.key_bytes > self.block.room.keys
     }
 
     /// Removes the old keys whose room the block's writes have taken.
     pub(super) fn trim_keys(&mut self) {
-        while self.have_keys_grown()
-            && self.totals.key_bytes > self.block.floor.keys
-            && self.forget_oldest_key(self.retention.key_age_min)
-        {}
+        while self.have_keys_grown() && self.totals.key_bytes > self.block.floor.keys {
+            if !self.forget_oldest_key(self.retention.key_age_min) {
+                return;
+            }
+        }
     }
 
     /// Removes the oldest key and returns true, if it has reached this age.
     fn forget_oldest_key(&mut self, age: u64) -> bool {
         let Some((number, value)) = self.first::<BY_AGE>() else { return false };
-        let Some((since, name)) = split_number(&value) else { return false };
-        if self.registers.clock.saturating_sub(since) < if planted!("young-key-forgotten") { age / 2 } else { age } {
+        let Some((first_use, name)) = split_number(&value) else { return false };
+        let age_min = if planted!("young-key-forgotten") { age / 2 } else { age };
+        if self.registers.clock.saturating_sub(first_use) < age_min {
             return false;
         }
-        let (by_age, by_key) = (key(BY_AGE, &[&number]), key(BY_KEY, &[name]));
+
+        let by_age = key(BY_AGE, &[&number]);
+        let by_key = key(BY_KEY, &[name]);
         if let Some(value) = self.store.get(&by_key) {
             self.totals.key_bytes -= key_bytes(name, &value);
             self.totals.keys -= 1;
@@ -213,14 +248,17 @@ impl System {
     }
 
     pub(super) fn restore_key(&mut self, name: &[u8], value: &Bytes) -> Result<(), &'static str> {
-        decode(value).ok().filter(|(_, outcome)| is_result(outcome)).ok_or("malformed idempotency key")?;
+        let is_valid = decode(value).is_ok_and(|(_, outcome)| is_result(&outcome));
+        if !is_valid {
+            return Err("malformed idempotency key");
+        }
         self.count_key(name, value);
         Ok(())
     }
 
     pub(super) fn restore_age(&mut self, number: &[u8], value: &[u8]) -> Result<(), &'static str> {
         let is_known = |holding: &[u8]| {
-            holding.is_empty() || self.level() >= FeatureLevel::DEADLINES && read_holding(holding).is_some()
+            holding.is_empty() || (self.level() >= FeatureLevel::DEADLINES && read_holding(holding).is_some())
         };
         match (split_number(number), split_number(value)) {
             (Some((_, holding)), Some((_, name))) if is_known(holding) && name.len() <= IDEMPOTENCY_KEY_BYTES_MAX => {
@@ -258,8 +296,10 @@ pub(super) fn is_result(outcome: &Outcome) -> bool {
         if reply.len() <= REPLY_BYTES_MAX)
 }
 
+/// Returns the digest of the request and the outcome that are stored for a key.
 pub(super) fn decode(value: &Bytes) -> Result<(Digest, Outcome), DecodeError> {
     let mut reader = Reader::new(value.clone());
     let request = reader.digest("request digest")?;
-    Ok((request, Outcome::decode(reader.raw(reader.remaining(), "outcome")?)?))
+    let outcome = reader.raw(reader.remaining(), "outcome")?;
+    Ok((request, Outcome::decode(outcome)?))
 }

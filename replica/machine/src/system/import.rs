@@ -52,8 +52,8 @@ pub(crate) fn is_exported(key: &[u8]) -> bool {
         schedules::BY_NAME,
         schedules::BY_TIME,
     ];
-    key.first()
-        .is_some_and(|table| [&tables[..], &of_applications, &outbox::EXPORTED].iter().any(|it| it.contains(table)))
+    let Some(table) = key.first() else { return false };
+    tables.contains(table) || of_applications.contains(table) || outbox::EXPORTED.contains(table)
 }
 
 impl System {
@@ -96,7 +96,12 @@ impl System {
 
     /// Returns whether [`System::import_entry`] would accept an entry.
     pub fn accepts_entry(&self, key: &[u8], value: &Bytes) -> bool {
-        is_exported(key) && System::new(self.registers.clone(), self.retention).admit(key, value).is_ok()
+        if !is_exported(key) {
+            return false;
+        }
+        // `admit` also counts the entry, so it runs on a system that is thrown away.
+        let mut trial = System::new(self.registers.clone(), self.retention);
+        trial.admit(key, value).is_ok()
     }
 
     /// Inserts an entry whose key is new, unless it is invalid.
@@ -113,8 +118,10 @@ impl System {
     }
 
     pub(super) fn restore_import(&mut self, field: &[u8], value: &[u8]) -> Result<(), &'static str> {
+        if self.level() < FeatureLevel::IMPORTS {
+            return Err("unknown system table");
+        }
         match field {
-            _ if self.level() < FeatureLevel::IMPORTS => return Err("unknown system table"),
             [] => self.import = Some(decode(value).map_err(|_| "malformed progress of an import")?),
             [field] if FIELDS.iter().any(|known| *known as u8 == *field) => {}
             _ => return Err("malformed field of an import"),
@@ -126,7 +133,9 @@ impl System {
 fn decode(value: &[u8]) -> Result<ImportProgress, DecodeError> {
     let mut reader = Reader::new(value);
     let source: Digest = reader.digest("source")?;
-    let (parts_done, parts) = (reader.u64("parts done")?, reader.u64("parts")?);
-    let progress = ImportProgress { source, parts_done, parts, finished: reader.flag("finished")? };
-    reader.finish("import").map(|()| progress)
+    let parts_done = reader.u64("parts done")?;
+    let parts = reader.u64("parts")?;
+    let finished = reader.flag("finished")?;
+    reader.finish("import")?;
+    Ok(ImportProgress { source, parts_done, parts, finished })
 }

@@ -42,24 +42,32 @@ impl Arrival {
     /// Returns `None` for an ordinary idempotency key.
     pub fn of(idempotency_key: &[u8], caller: &Caller) -> Option<Self> {
         let DeliveryKey { stream, id, lane, .. } = DeliveryKey::parse(idempotency_key)?;
-        Some(Arrival { stream, id, entry: key(RESULTS, &[stream.as_bytes(), &[lane?]]), caller: caller.digest() })
+        let lane = lane?;
+        let entry = key(RESULTS, &[stream.as_bytes(), &[lane]]);
+        Some(Arrival { stream, id, entry, caller: caller.digest() })
     }
 }
 
 impl System {
+    /// Is [`System::recall`] for a message in a lane. It also checks that the caller may use the stream.
     pub fn recall_arrival(&self, arrival: &Arrival, request: Digest) -> Recall {
-        let is_owned = |stream: &Stream| self.is_owner(*stream, arrival.caller);
         let refuse =
             |detail: &'static str| Recall::Refused(Failure { code: FailureCode::NotAuthorized, detail: detail.into() });
-        match is_owned(&arrival.stream) {
+        match self.is_owner(arrival.stream, arrival.caller) {
+            Some(true) => {}
             Some(false) => return refuse(OTHER_CALLER),
-            None if self.senders.keys().filter(|it| is_owned(it) == Some(true)).count() >= SENDERS_PER_CALLER => {
-                return refuse(TOO_MANY_SENDERS);
+            None => {
+                let owned = self.senders.keys().filter(|stream| self.is_owner(**stream, arrival.caller) == Some(true));
+                if owned.count() >= SENDERS_PER_CALLER {
+                    return refuse(TOO_MANY_SENDERS);
+                }
             }
-            _ => {}
         }
-        match self.store.get(&arrival.entry).and_then(|value| decode_result(&value.to_bytes())) {
-            Some((id, first, outcome)) if (id, first) == (arrival.id, request) => Recall::Executed(outcome),
+
+        let last_result = self.store.get(&arrival.entry).and_then(|value| decode_result(&value.to_bytes()));
+        match last_result {
+            Some((id, digest, outcome)) if id == arrival.id && digest == request => Recall::Executed(outcome),
+            // This is a late copy of an earlier message, or another request under the id of the last one.
             Some((id, ..)) if id >= arrival.id && !planted!("late-message-executed") => {
                 Recall::Refused(FailureCode::KeyReused.into())
             }
@@ -74,7 +82,8 @@ impl System {
 
     pub fn remember_arrival(&mut self, arrival: &Arrival, request: Digest, outcome: &Outcome, time: LogTime) {
         let mut result = Writer::default();
-        outcome.write(result.raw(&arrival.id.to_be_bytes()).raw(request.as_bytes()));
+        result.raw(&arrival.id.to_be_bytes()).raw(request.as_bytes());
+        outcome.write(&mut result);
         self.put_owner(arrival.stream, arrival.caller, time);
         self.put_result(arrival.stream, &arrival.entry, &result.finish());
     }
@@ -87,7 +96,7 @@ impl System {
         }
     }
 
-    /// Returns `None` if the stream has no owner.
+    /// Returns whether a caller owns a stream, or `None` if the stream has no owner.
     fn is_owner(&self, stream: Stream, caller: Digest) -> Option<bool> {
         self.store.get(&key(RESULTS, &[stream.as_bytes()])).map(|entry| entry.ends_with(caller.as_bytes()))
     }
@@ -98,7 +107,8 @@ impl System {
     }
 
     fn put_result(&mut self, stream: Stream, key: &[u8], value: &[u8]) {
-        self.count_result(stream, entry_bytes(value), self.store.get(key).map_or(0, |old| entry_bytes(&old)));
+        let replaced_bytes = self.store.get(key).map_or(0, |old| entry_bytes(&old));
+        self.count_result(stream, entry_bytes(value), replaced_bytes);
         self.store.put_unbounded(key, value);
     }
 
@@ -107,20 +117,25 @@ impl System {
         let Some(bytes) = self.senders.remove(&stream) else { return false };
         self.totals.message_bytes -= bytes;
         let prefix = key(RESULTS, &[stream.as_bytes()]);
-        for key in self.under(&prefix).map(|(_, value)| value.key().to_vec()).collect::<Vec<_>>() {
+        let keys: Vec<Vec<u8>> = self.under(&prefix).map(|(_, value)| value.key().to_vec()).collect();
+        for key in keys {
             self.store.delete(&key);
         }
         true
     }
 
     pub(super) fn restore_result(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
-        let is_valid = |rest: &[u8]| match rest.len() {
-            0 => value.len() == size_of::<u64>() + size_of::<Digest>(),
-            1 => decode_result(value).is_some_and(|(_, _, outcome)| is_result(&outcome)),
+        let malformed = "malformed result of a message";
+        let (stream, lane) = key.split_first_chunk().ok_or(malformed)?;
+        let is_valid = match lane {
+            // The entry without a lane has the time of the last message, and the owner.
+            [] => value.len() == size_of::<u64>() + size_of::<Digest>(),
+            [_] => decode_result(value).is_some_and(|(_, _, outcome)| is_result(&outcome)),
             _ => false,
         };
-        let (stream, _) =
-            key.split_first_chunk().filter(|(_, rest)| is_valid(rest)).ok_or("malformed result of a message")?;
+        if !is_valid {
+            return Err(malformed);
+        }
         self.count_result(Stream::from_bytes(*stream), entry_bytes(value), 0);
         Ok(())
     }
@@ -136,7 +151,9 @@ fn entry_bytes(value: &[u8]) -> u64 {
     ENTRY_OVERHEAD + value.len() as u64
 }
 
+/// Returns the id of the last message in a lane, the digest of its request, and its outcome.
 fn decode_result(value: &Bytes) -> Option<(u64, Digest, Outcome)> {
     let (id, rest) = split_number(value)?;
-    decode(&value.slice_ref(rest)).ok().map(|(request, outcome)| (id, request, outcome))
+    let (request, outcome) = decode(&value.slice_ref(rest)).ok()?;
+    Some((id, request, outcome))
 }

@@ -10,7 +10,10 @@ use crate::index::{self, Indexes, Phase};
 use crate::store::Store;
 
 /// What a rollback restores beside the tables.
-pub(crate) struct Before(Arc<Vec<Index>>, u64);
+pub(crate) struct IndexesBefore {
+    catalog: Arc<Vec<Index>>,
+    index_bytes: u64,
+}
 
 impl System {
     pub fn has_indexes(&self) -> bool {
@@ -23,10 +26,13 @@ impl System {
 
     /// Returns the indexes for queries, if there are any.
     pub fn share_indexes(&self) -> Option<Box<Indexes>> {
-        self.has_indexes().then(|| self.indexes(self.store.share(), Phase::Serving))
+        if !self.has_indexes() {
+            return None;
+        }
+        Some(self.indexes(self.store.share(), Phase::Serving))
     }
 
-    /// Gives away the store. No other method may be called until [`System::take_back`].
+    /// Gives away the store. No other method may be called until [`System::take_back_indexes`].
     pub fn lend_indexes(&mut self, phase: Phase) -> Box<Indexes> {
         // A rollback must undo only what the call writes.
         self.store.commit();
@@ -44,23 +50,31 @@ impl System {
         })
     }
 
-    pub fn take_back(&mut self, Indexes { catalog, tables, bytes, .. }: Indexes) -> Before {
+    /// Takes the lent store back with all changes, and returns what [`System::roll_back_indexes`] needs to undo them.
+    pub fn take_back_indexes(&mut self, Indexes { catalog, tables, bytes, .. }: Indexes) -> IndexesBefore {
         self.store = tables;
-        Before(std::mem::replace(&mut self.catalog, catalog), std::mem::replace(&mut self.totals.index_bytes, bytes))
+        IndexesBefore {
+            catalog: std::mem::replace(&mut self.catalog, catalog),
+            index_bytes: std::mem::replace(&mut self.totals.index_bytes, bytes),
+        }
     }
 
     /// Undoes the writes to the lent store. There must have been no others since.
-    pub fn roll_back_indexes(&mut self, Before(catalog, bytes): Before) {
+    pub fn roll_back_indexes(&mut self, before: IndexesBefore) {
         self.store.roll_back();
-        (self.catalog, self.totals.index_bytes) = (catalog, bytes);
+        self.catalog = before.catalog;
+        self.totals.index_bytes = before.index_bytes;
     }
 
     /// Sets the timer of each selected index that has work left.
     ///
     /// Only its job removes an index from the catalog, so no timer outlives its index.
     pub fn schedule_indexes(&mut self, is_selected: impl Fn(u32) -> bool) {
-        for index in Arc::clone(&self.catalog).iter().filter(|it| it.state != State::Ready && is_selected(it.id)) {
-            self.set_timer(&Job::Index(&index.definition.name, index.id).timer(), 0);
+        let catalog = Arc::clone(&self.catalog);
+        for index in catalog.iter() {
+            if index.state != State::Ready && is_selected(index.id) {
+                self.set_timer(&Job::Index(&index.definition.name, index.id).timer(), 0);
+            }
         }
     }
 

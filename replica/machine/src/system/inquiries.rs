@@ -1,5 +1,5 @@
-//! Answers [inquiries](Inquiry) from a view. The Byzantine model orders them through the log, so the replies must be the
-//! same on every replica and in every release.
+//! Answers [inquiries](Inquiry) from a view. The Byzantine model orders them through the log, so the replies must be
+//! the same on every replica and in every release.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -58,16 +58,18 @@ impl MachineView {
     ///
     /// # Errors
     /// The inquiry is for the description, and the machine failed to give one. An inspection fails too,
-    /// because only [`inspect`](Self::inspect) has the store for it. So do those of gateways and the council, which only
-    /// the Byzantine model answers.
+    /// because only [`inspect`](Self::inspect) has the store for it. So do those of gateways and the council, which
+    /// only the Byzantine model answers.
     pub fn inquire(&self, inquiry: &Inquiry) -> Result<Bytes, Failure> {
         Ok(match inquiry {
-            Inquiry::Description => match self.store.get(&[code::DESCRIPTION]).map(|it| Outcome::decode(it.to_bytes()))
-            {
-                Some(Ok(Outcome::Replied { reply })) => reply,
-                Some(Ok(Outcome::Failed { failure })) => return Err(failure),
-                _ => Bytes::new(),
-            },
+            Inquiry::Description => {
+                let description = self.store.get(&[code::DESCRIPTION]).map(|value| Outcome::decode(value.to_bytes()));
+                match description {
+                    Some(Ok(Outcome::Replied { reply })) => reply,
+                    Some(Ok(Outcome::Failed { failure })) => return Err(failure),
+                    _ => Bytes::new(),
+                }
+            }
             Inquiry::Inspect(_) | Inquiry::Gateways | Inquiry::Sequence | Inquiry::Council(_) => {
                 return Err(FailureCode::Unsupported.into());
             }
@@ -77,7 +79,8 @@ impl MachineView {
                 Writer::encode(|out| out.list(ids, |id, out| self.history(destination, *id).write(out)))
             }
             Inquiry::List(Cursor { destination, after, limit, .. }) => {
-                let ids = self.entries(MESSAGES, destination, *after).filter_map(|it| it.key().last_chunk().copied());
+                let messages = self.entries(MESSAGES, destination, *after);
+                let ids = messages.filter_map(|message| message.key().last_chunk().copied());
                 let ids = ids.take(*limit as usize).map(|id| (&**destination, u64::from_be_bytes(id)));
                 Writer::encode(|out| self.page(ids).write(out))
             }
@@ -86,43 +89,58 @@ impl MachineView {
 
     /// Returns the destinations, their backlogs, the backfills and the senders.
     pub fn outbox_status(&self) -> OutboxStatus {
-        let (mut status, most) = (OutboxStatus::default(), OutboxStatus::LISTED_MAX);
+        let mut status = OutboxStatus::default();
         status.declaration = self.outbox.settings.declaration.as_deref().cloned().unwrap_or_default();
         status.is_paused = self.is_paused();
-        if !self.import.is_running() {
-            let backfills = self.store.range(Bound::Included(&[BACKFILLS]), Bound::Excluded(&[BACKFILLS + 1]));
-            status.backfills = backfills.take(most).filter_map(|(key, _)| self.backfill(&key)).collect();
-            status.backlogs =
-                self.outbox.backlogs.iter().take(most).map(|(name, sums)| self.backlog(name, sums)).collect();
-            status.senders =
-                self.senders.iter().take(most).map(|(stream, bytes)| self.sender(*stream, *bytes)).collect();
+        // The view has no entries during an import.
+        if self.import.is_running() {
+            return status;
         }
+
+        let backfills = self.store.range(Bound::Included(&[BACKFILLS]), Bound::Excluded(&[BACKFILLS + 1]));
+        status.backfills =
+            backfills.take(OutboxStatus::LISTED_MAX).filter_map(|(key, _)| self.backfill(&key)).collect();
+        let backlogs = self.outbox.backlogs.iter().take(OutboxStatus::LISTED_MAX);
+        status.backlogs = backlogs.map(|(name, sums)| self.backlog(name, sums)).collect();
+        let senders = self.senders.iter().take(OutboxStatus::LISTED_MAX);
+        status.senders = senders.map(|(stream, bytes)| self.sender(*stream, *bytes)).collect();
         status
     }
 
     /// Returns the messages that a worker may deliver, as [`Inquiry::Fetch`] does.
     pub fn fetch(&self, cursors: &[Cursor]) -> Page {
-        let declaration = self.outbox.settings.declaration.as_ref().filter(|_| !self.is_paused());
-        let open =
-            cursors.iter().filter(|it| declaration.is_some_and(|all| all.destination(&it.destination).is_some()));
-        let mut turns: VecDeque<_> = open
-            .map(|it| (&*it.destination, self.entries(TICKETS, &it.destination, it.after).take(it.limit as usize)))
-            .collect();
-        self.page(std::iter::from_fn(|| {
-            loop {
-                let (destination, mut tickets) = turns.pop_front()?;
-                if let Some(id) = tickets.next().and_then(|id| Some(split_number(&id)?.0)) {
-                    turns.push_back((destination, tickets));
-                    return Some((destination, id));
-                }
+        let declaration = if self.is_paused() { None } else { self.outbox.settings.declaration.as_ref() };
+        let mut destinations = VecDeque::new();
+        for cursor in cursors {
+            let destination = &*cursor.destination;
+            if declaration.is_some_and(|declaration| declaration.destination(destination).is_some()) {
+                let tickets = self.entries(TICKETS, destination, cursor.after).take(cursor.limit as usize);
+                destinations.push_back((destination, tickets));
             }
-        }))
+        }
+
+        // Take one message from each destination in turn, so that one backlog cannot fill the page. A destination
+        // leaves the rotation when it has no further ticket.
+        let ids = std::iter::from_fn(|| {
+            loop {
+                let (destination, mut tickets) = destinations.pop_front()?;
+                let Some(value) = tickets.next() else { continue };
+                let Some((id, _)) = split_number(&value) else { continue };
+                destinations.push_back((destination, tickets));
+                return Some((destination, id));
+            }
+        });
+        self.page(ids)
     }
 
+    /// Returns the messages with these destinations and ids, as far as they fit into one page.
     fn page<'a>(&self, ids: impl Iterator<Item = (&'a str, u64)>) -> Page {
-        let (mut page, mut bytes) = (Page::default(), 0);
-        (page.revision, page.generation) = (self.outbox_revision(), self.outbox.settings.generation);
+        let mut page = Page::default();
+        page.revision = self.outbox_revision();
+        page.generation = self.outbox.settings.generation;
         page.is_paused = self.is_paused();
+
+        let mut bytes = 0;
         for (destination, id) in ids {
             if bytes >= PAGE_BYTES || page.messages.len() == BATCH_MAX {
                 page.is_full = true;
@@ -157,20 +175,25 @@ impl MachineView {
         self.outbox.settings.pauses(matches!(self.import, ImportState::Begun(_)), &self.status.deployment)
     }
 
+    /// Completes the sums of a destination with its name and the time of its oldest message.
     fn backlog(&self, destination: &str, sums: &Backlog) -> Backlog {
-        let oldest = self.entries(MESSAGES, destination, 0).next();
-        let oldest = oldest.and_then(|it| Message::read(&mut Reader::new(it.to_bytes())).ok());
+        let first_entry = self.entries(MESSAGES, destination, 0).next();
+        let oldest = first_entry.and_then(|entry| Message::read(&mut Reader::new(entry.to_bytes())).ok());
         let mut backlog = sums.clone();
-        (backlog.destination, backlog.oldest) =
-            (destination.to_owned(), oldest.map(|it| it.sent_at).unwrap_or_default());
+        backlog.destination = destination.to_owned();
+        backlog.oldest = oldest.map(|message| message.sent_at).unwrap_or_default();
         backlog
     }
 
+    /// Returns the status of the backfill whose entry has this key.
     fn backfill(&self, entry: &[u8]) -> Option<Backfill> {
-        let (mut backfill, name) = (Backfill::default(), str::from_utf8(&entry[1..]).ok()?);
+        let name = str::from_utf8(&entry[1..]).ok()?;
         let timer = self.store.get(&key(timers::BY_NAME, &[&Job::Backfill(name).timer()]));
+        let mut backfill = Backfill::default();
+        // Only a timer whose handler has failed has the position of a retry.
         backfill.is_failing = timer.is_some_and(|position| position.len() == retries::POSITION_BYTES);
-        (backfill.name, backfill.keys) = (name.to_owned(), self.decoded(entry, Progress::read)?.keys);
+        backfill.name = name.to_owned();
+        backfill.keys = self.decoded(entry, Progress::read)?.keys;
         Some(backfill)
     }
 
@@ -178,13 +201,17 @@ impl MachineView {
         let entry = self.store.get(&key(inbox::RESULTS, &[stream.as_bytes()]));
         let last = entry.and_then(|entry| Reader::new(&**entry).log_time("time").ok());
         let mut sender = Sender::default();
-        (sender.stream, sender.bytes, sender.last) = (stream, bytes, last.unwrap_or_default());
+        sender.stream = stream;
+        sender.bytes = bytes;
+        sender.last = last.unwrap_or_default();
         sender
     }
 
     /// Iterates over a destination's entries in a table whose numbers are above `after`.
     fn entries(&self, table: u8, destination: &str, after: u64) -> impl Iterator<Item = Stored<'_>> + use<'_> {
-        let (start, end) = (numbered(table, destination, after), key(table, &[destination.as_bytes(), &[1]]));
+        let start = numbered(table, destination, after);
+        // In each of these keys, a zero byte follows the name.
+        let end = key(table, &[destination.as_bytes(), &[1]]);
         self.store.range(Bound::Excluded(&start), Bound::Excluded(&end)).map(|(_, value)| value)
     }
 

@@ -41,21 +41,26 @@ impl MachineView {
     fn timers(&self, range: &Range, selection: Selection) -> Listing<Timer> {
         let found = self.named(timers::BY_NAME, range).filter_map(|(name, position)| {
             let (deadline, failures) = timers::read_position(&position, self.status.deployment.version)?;
-            let due_in_ms = deadline.saturating_sub(self.clock).div_ceil(1000);
             let is_selected = selection == Selection::All || failures > 0;
-            is_selected.then(|| Timer::new(Bytes::copy_from_slice(&name), due_in_ms, failures))
+            if !is_selected {
+                return None;
+            }
+            let due_in_ms = deadline.saturating_sub(self.clock).div_ceil(1000);
+            Some(Timer::new(Bytes::copy_from_slice(&name), due_in_ms, failures))
         });
         page(found, range.limit, |timer| timer.name.len())
     }
 
     fn schedules(&self, range: &Range) -> Listing<Schedule> {
-        let found = self.named(schedules::BY_NAME, range).filter_map(|(name, it)| schedules::decode(&name, &it).ok());
-        page(found, range.limit, |it| it.name.len() + it.cron.len() + it.zone.len())
+        let entries = self.named(schedules::BY_NAME, range);
+        let found = entries.filter_map(|(name, value)| schedules::decode(&name, &value).ok());
+        page(found, range.limit, |schedule| schedule.name.len() + schedule.cron.len() + schedule.zone.len())
     }
 
     /// Iterates over the entries of a table whose names are in a range.
     fn named(&self, table: u8, Range { prefix, start, .. }: &Range) -> impl Iterator<Item = (Key<'_>, Stored<'_>)> {
-        let [prefix, start] = [prefix, start.max(prefix)].map(|name| key(table, &[name]));
+        let start = key(table, &[start.max(prefix)]);
+        let prefix = key(table, &[prefix]);
         let found = self.store.range(Bound::Included(&start), Bound::Unbounded);
         found.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(key, value)| (key.skip(1), value))
     }
@@ -65,15 +70,19 @@ impl MachineView {
             let catalog::Definition { name, prefix, fields, is_unique } = index.definition.clone();
             let timer = self.store.get(&key(timers::BY_NAME, &[&Job::Index(&name, index.id).timer()]));
             let position = timer.and_then(|position| timers::read_position(&position, self.status.deployment.version));
+            let is_failing = position.is_some_and(|(_, failures)| failures > 0);
             let state = match index.state {
-                State::Building(_) if position.is_some_and(|(_, failures)| failures > 0) => IndexState::Blocked,
+                State::Building(_) if is_failing => IndexState::Blocked,
                 State::Building(_) => IndexState::Building,
                 State::Ready => IndexState::Ready,
                 State::Dropped => IndexState::Removing,
             };
             Index::new(name, prefix, fields, is_unique, state)
         };
-        let mut all = Vec::from_iter(store.indexes.iter().flat_map(|it| it.catalog.iter()).map(describe));
+        let mut all: Vec<Index> = match &store.indexes {
+            Some(indexes) => indexes.catalog.iter().map(describe).collect(),
+            None => Vec::new(),
+        };
         all.sort_by(|left, right| left.name.cmp(&right.name));
         Listing::new(all, false)
     }
@@ -81,7 +90,8 @@ impl MachineView {
 
 fn entries(store: &Store, Range { prefix, start, limit, .. }: &Range, value_bytes: usize) -> Listing<Entry> {
     let found = store.range(Bound::Included(start.max(prefix)), Bound::Unbounded);
-    page_of_entries(found.take_while(|(key, _)| key.starts_with(prefix)).map(|(_, value)| value), *limit, value_bytes)
+    let values = found.take_while(|(key, _)| key.starts_with(prefix)).map(|(_, value)| value);
+    page_of_entries(values, *limit, value_bytes)
 }
 
 fn search(store: &Store, index: &str, search: &[u8], value_bytes: usize) -> Result<SearchPage, Failure> {
@@ -92,6 +102,7 @@ fn search(store: &Store, index: &str, search: &[u8], value_bytes: usize) -> Resu
     Ok(SearchPage::new(items, cursor))
 }
 
+/// Returns a page of entries, each with at most the first `value_bytes` of its value.
 fn page_of_entries<'a>(found: impl Iterator<Item = Stored<'a>>, limit: u32, value_bytes: usize) -> Listing<Entry> {
     let found = found.map(|value| {
         let shown = value.to_bytes().slice(..value.len().min(value_bytes));
@@ -102,10 +113,13 @@ fn page_of_entries<'a>(found: impl Iterator<Item = Stored<'a>>, limit: u32, valu
 
 /// Takes the items that fit into a page. The first one always does.
 fn page<T>(found: impl Iterator<Item = T>, limit: u32, size: impl Fn(&T) -> usize) -> Listing<T> {
-    let (mut items, mut bytes) = (Vec::new(), 0);
+    let items_max = BATCH_MAX.min(limit as usize);
+    let mut items = Vec::new();
+    let mut bytes = 0;
     for item in found {
         bytes += size(&item) as u64;
-        if items.len() == BATCH_MAX.min(limit as usize) || (bytes > PAGE_BYTES && !items.is_empty()) {
+        let is_too_large = bytes > PAGE_BYTES && !items.is_empty();
+        if items.len() == items_max || is_too_large {
             return Listing::new(items, true);
         }
         items.push(item);

@@ -34,6 +34,7 @@ pub(crate) enum Job<'a> {
 }
 
 impl Job<'_> {
+    /// Returns the name of the job's timer, which [`System::job`] parses.
     pub fn timer(self) -> Vec<u8> {
         [JOB_TIMER_PREFIX, self.to_string().as_bytes()].concat()
     }
@@ -60,38 +61,43 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let key = |reader: &mut Reader| {
-            let key = Some(reader.bytes("key")?).filter(|key| key.len() <= Store::KEY_BYTES_MAX);
-            key.ok_or(DecodeError::OutOfRange { what: "key" })
+        let read_key = |reader: &mut Reader| {
+            let key = reader.bytes("key")?;
+            if key.len() > Store::KEY_BYTES_MAX {
+                return Err(DecodeError::OutOfRange { what: "key" });
+            }
+            Ok(key)
         };
-        Ok(Progress { prefix: key(reader)?, last: reader.option(key)?, keys: count(reader, "keys")? })
+        Ok(Progress { prefix: read_key(reader)?, last: reader.option(read_key)?, keys: count(reader, "keys")? })
     }
 }
 
 impl System {
     /// Returns the job of a timer, or `None` if the timer is the machine's own.
     pub fn job<'a>(&self, timer: &'a [u8]) -> Option<Job<'a>> {
-        let (job, entry) = match str::from_utf8(timer.strip_prefix(JOB_TIMER_PREFIX)?).ok()?.split_once(' ')? {
+        let text = str::from_utf8(timer.strip_prefix(JOB_TIMER_PREFIX)?).ok()?;
+        // The name alone does not make a job. Its message, backfill or index must exist too.
+        let (job, exists) = match text.split_once(' ')? {
             ("answer", message) => {
                 let (destination, id) = message.split_once('/')?;
                 let id = id.parse().ok()?;
                 // A message that waits has no state, but it may have a deadline.
-                let has_entry = self.store.get(&numbered(DELIVERIES, destination, id)).is_some();
-                (Job::Answer(destination, id), numbered(if has_entry { DELIVERIES } else { STATES }, destination, id))
+                let has_delivery = self.store.get(&numbered(DELIVERIES, destination, id)).is_some();
+                let table = if has_delivery { DELIVERIES } else { STATES };
+                (Job::Answer(destination, id), self.store.get(&numbered(table, destination, id)).is_some())
             }
-            ("backfill", name) => (Job::Backfill(name), entry_of(name)),
+            ("backfill", name) => (Job::Backfill(name), self.store.get(&entry_of(name)).is_some()),
             ("index", index) => {
                 let (name, id) = index.split_once('/')?;
-                return self
-                    .index(id.parse().ok()?)
-                    .filter(|it| it.definition.name == name)
-                    .map(|it| Job::Index(name, it.id));
+                let id = id.parse().ok()?;
+                (Job::Index(name, id), self.index(id).is_some_and(|index| index.definition.name == name))
             }
             _ => return None,
         };
-        self.store.get(&entry).map(|_| job)
+        exists.then_some(job)
     }
 
+    /// Returns the number of backfills, and of answers that wait for a retry of their handler.
     pub(super) fn job_count(&self) -> u64 {
         self.totals.backfills + self.outbox.backlogs.values().map(|backlog| backlog.unhandled).sum::<u64>()
     }
@@ -100,22 +106,28 @@ impl System {
         self.decoded(&entry_of(name), Progress::read)
     }
 
+    /// Checks that a call may start these backfills. Starting a running one again is always allowed.
     pub(super) fn check_backfills(&self, started: &[(String, Vec<u8>)]) -> Result<(), Failure> {
         let new: BTreeSet<_> =
             started.iter().map(|(name, _)| name).filter(|name| self.backfill(name).is_none()).collect();
-        match new.len() as u64 {
-            0 => Ok(()),
-            _ if !self.runs_applications() => Err(misuse(CANNOT_BACKFILL, "it needs feature level 5")),
-            new if self.totals.backfills + new > BACKFILLS_MAX => {
-                Err(misuse(CANNOT_BACKFILL, "only 16 may run at once"))
-            }
-            _ => Ok(()),
+        if new.is_empty() {
+            return Ok(());
         }
+        if !self.runs_applications() {
+            return Err(misuse(CANNOT_BACKFILL, "it needs feature level 5"));
+        }
+        if self.totals.backfills + new.len() as u64 > BACKFILLS_MAX {
+            return Err(misuse(CANNOT_BACKFILL, "only 16 may run at once"));
+        }
+        Ok(())
     }
 
     /// Saves a backfill's progress, and schedules its next batch.
     pub fn continue_backfill(&mut self, name: &str, Progress { prefix, last, keys }: &Progress) {
-        self.totals.backfills += u64::from(self.store.get(&entry_of(name)).is_none());
+        let is_new = self.store.get(&entry_of(name)).is_none();
+        if is_new {
+            self.totals.backfills += 1;
+        }
         let value =
             Writer::encode(|out| out.bytes(prefix).option(last.as_ref(), |last, out| out.bytes(last)).u64(*keys));
         self.store.put(&entry_of(name), &value);
@@ -126,7 +138,9 @@ impl System {
     pub fn end_backfill(&mut self, name: &str) -> bool {
         self.cancel_timer(&Job::Backfill(name).timer());
         let was_running = self.store.delete(&entry_of(name));
-        self.totals.backfills -= u64::from(was_running);
+        if was_running {
+            self.totals.backfills -= 1;
+        }
         was_running
     }
 

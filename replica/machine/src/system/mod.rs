@@ -193,7 +193,8 @@ impl System {
         self.level() >= FeatureLevel::CLOCKS
     }
 
-    /// Returns the size of the timers, the schedules, the outbox, the inbox and the indexes, which count against the quota.
+    /// Returns the size of the timers, the schedules, the outbox, the inbox and the indexes, which count against the
+    /// quota.
     #[inline]
     pub fn counted_bytes(&self) -> u64 {
         self.totals.timer_bytes + self.totals.schedule_bytes + self.totals.message_bytes + self.totals.index_bytes
@@ -222,6 +223,8 @@ impl System {
             return Err(misuse(CANNOT_SCHEDULE, "it needs feature level 6"));
         }
         self.check_backfills(&effects.backfills)?;
+
+        // This is the last step that can fail, so it must be the first that changes anything.
         self.change_timers(&effects.timers)?;
         self.change_schedules(&effects.schedules, now);
         for (name, prefix) in &effects.backfills {
@@ -235,6 +238,7 @@ impl System {
 
     /// Validates a new entry, and adds it to the totals.
     pub fn admit(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
+        let has_deadlines = self.level() >= FeatureLevel::DEADLINES;
         match key.split_first() {
             Some((&capacity::MEMBERS, rest)) => capacity::check_members(rest, value)?,
             Some((&capacity::REPORTS, rest)) => capacity::check_report(rest, value)?,
@@ -248,37 +252,22 @@ impl System {
             Some((&timers::BY_NAME, name)) => self.restore_timer(name, value)?,
             Some((&timers::BY_DEADLINE, rest)) => timers::check_deadline(rest)?,
             Some((&retries::RETRIES, rest)) if self.backs_off() => retries::check(rest)?,
+            // All further tables need at least the feature level of applications.
             _ if !self.runs_applications() => return Err("unknown system table"),
             Some((&code::DESCRIPTION, [])) => self.restore_description(value)?,
-            Some((&client_keys::GATEWAYS, client)) if self.level() >= FeatureLevel::DEADLINES => {
-                client_keys::check_gateway(client, value)?
-            }
-            Some((&(council::COUNCIL | council::RESOLUTIONS | council::AGENDA), _))
-                if self.level() >= FeatureLevel::DEADLINES =>
-            {
+            Some((&client_keys::GATEWAYS, client)) if has_deadlines => client_keys::check_gateway(client, value)?,
+            Some((&(council::COUNCIL | council::RESOLUTIONS | council::AGENDA), _)) if has_deadlines => {
                 council::check(key, value)?
             }
             Some((&inbox::RESULTS, rest)) => self.restore_result(rest, value)?,
             Some((&jobs::BACKFILLS, name)) => self.restore_backfill(name, value)?,
-            Some((&owners::SOURCES, session)) if self.level() >= FeatureLevel::DEADLINES => {
-                owners::check_source(session, value)?
-            }
-            Some((&index::CATALOG, [])) if self.level() >= FeatureLevel::DEADLINES => self.restore_catalog(value)?,
-            Some((&index::ENTRIES, _)) if self.level() >= FeatureLevel::DEADLINES => {
-                self.restore_index_entry(key, value)?
-            }
-            Some((&schedules::BY_NAME, name)) if self.level() >= FeatureLevel::DEADLINES => {
-                self.restore_schedule(name, value)?
-            }
-            Some((&schedules::BY_TIME, rest)) if self.level() >= FeatureLevel::DEADLINES => {
-                schedules::check_time(rest)?
-            }
-            Some((&retention::SETTINGS, [])) if self.level() >= FeatureLevel::DEADLINES => {
-                self.restore_settings(value)?
-            }
-            Some((&retention::MARKS, event)) if self.level() >= FeatureLevel::DEADLINES => {
-                retention::check_mark(event, value)?
-            }
+            Some((&owners::SOURCES, session)) if has_deadlines => owners::check_source(session, value)?,
+            Some((&index::CATALOG, [])) if has_deadlines => self.restore_catalog(value)?,
+            Some((&index::ENTRIES, _)) if has_deadlines => self.restore_index_entry(key, value)?,
+            Some((&schedules::BY_NAME, name)) if has_deadlines => self.restore_schedule(name, value)?,
+            Some((&schedules::BY_TIME, rest)) if has_deadlines => schedules::check_time(rest)?,
+            Some((&retention::SETTINGS, [])) if has_deadlines => self.restore_settings(value)?,
+            Some((&retention::MARKS, event)) if has_deadlines => retention::check_mark(event, value)?,
             Some((&owners::OWNERS, session)) => self.restore_owner(session, value)?,
             Some((table, _)) if *table == outbox::SETTINGS || outbox::EXPORTED.contains(table) => {
                 self.restore_outbox(key, value)?;
@@ -297,11 +286,12 @@ impl System {
         let Registers { level, deployment, last_event, .. } = &self.registers;
         // A watch must not see a part of the history.
         let last_event = if self.is_importing() { 0 } else { *last_event };
+        let compacted_event = if self.is_importing() { 0 } else { self.compacted_event() };
         MachineStatus {
             feature_level: *level,
             deployment: deployment.clone(),
             last_event,
-            compacted_event: if self.is_importing() { 0 } else { self.compacted_event() },
+            compacted_event,
             timers: self.totals.timers,
             idempotency_keys: self.totals.keys,
         }
@@ -309,9 +299,15 @@ impl System {
 
     pub fn view(&self, import: ImportState) -> MachineView {
         let store = if self.is_importing() { FrozenStore::default() } else { self.store.freeze() };
-        let (outbox, senders) = (self.outbox.clone(), self.senders.clone());
-        let openings = Arc::clone(&self.openings);
-        MachineView { status: self.status(), import, clock: self.registers.clock, store, outbox, senders, openings }
+        MachineView {
+            status: self.status(),
+            import,
+            clock: self.registers.clock,
+            store,
+            outbox: self.outbox.clone(),
+            senders: self.senders.clone(),
+            openings: Arc::clone(&self.openings),
+        }
     }
 
     /// Iterates over the entries with a prefix, without the prefix in their keys.
@@ -319,6 +315,7 @@ impl System {
         self.store.under(prefix).map(|(key, value)| (key.skip(prefix.len()), value))
     }
 
+    /// Returns the decoded value of an entry, or `None` if it is missing or malformed.
     fn decoded<T>(&self, key: &[u8], read: impl FnOnce(&mut Reader) -> Result<T, DecodeError>) -> Option<T> {
         Reader::decode(self.store.get(key)?.to_bytes(), read).ok()
     }
@@ -333,7 +330,9 @@ impl System {
 fn key(table: u8, parts: &[&[u8]]) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + parts.iter().map(|part| part.len()).sum::<usize>());
     key.push(table);
-    parts.iter().for_each(|part| key.extend_from_slice(part));
+    for part in parts {
+        key.extend_from_slice(part);
+    }
     key
 }
 
@@ -344,7 +343,8 @@ fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
 
 /// The same for a key from the store.
 fn split_key(key: Key<'_>) -> Option<(u64, Key<'_>)> {
-    Some((split_number(&key)?.0, key.skip(size_of::<u64>())))
+    let (number, _) = split_number(&key)?;
+    Some((number, key.skip(size_of::<u64>())))
 }
 
 /// The events, messages, code and status of a machine at one height. Any thread can read it while execution continues,

@@ -1,9 +1,20 @@
 //! The messages that wait for an answer (`docs/internals/protocol.md#outbox`).
 //!
-//! Messages that must not overtake each other share a *queue*, of which only the first is *ready*. A ready message has a
-//! *ticket*, by which workers page through a destination. The order is thus replicated state: it survives the worker,
-//! and a long queue costs the worker no memory and hides no other message. From feature level 6 on, a message also waits
-//! for its [turn](super::deliveries).
+//! Messages that must not overtake each other share a *queue*, of which only the first is *ready*. A ready message has
+//! a *ticket*, by which workers page through a destination. The order is thus replicated state: it survives the worker,
+//! and a long queue costs the worker no memory and hides no other message. From feature level 6 on, a message also
+//! waits for its [turn](super::deliveries).
+//!
+//! For example, a machine sends three messages to one HTTP destination:
+//!
+//! ```text
+//! id   order key   state              state once the handler has taken the answer to message 1
+//! 1    "a"         ready, ticket 1    removed
+//! 2    "a"         waiting            ready, ticket 3
+//! 3    none        ready, ticket 2    ready, ticket 2
+//! ```
+//!
+//! A worker that has fetched up to ticket 2 thus finds message 2 on its next page.
 
 use std::sync::Arc;
 
@@ -77,8 +88,10 @@ impl Record {
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (message, tag) = (Message::read(reader)?, reader.bytes("tag")?);
-        Ok(Record { message, tag, queue: reader.option(|reader| reader.array("queue"))? })
+        let message = Message::read(reader)?;
+        let tag = reader.bytes("tag")?;
+        let queue = reader.option(|reader| reader.array("queue"))?;
+        Ok(Record { message, tag, queue })
     }
 
     pub(super) fn key(&self, table: u8) -> Vec<u8> {
@@ -87,7 +100,10 @@ impl Record {
 
     /// Returns the prefix of the message's queue, and the message's key in it.
     fn queue_keys(&self) -> Option<(Vec<u8>, Vec<u8>)> {
-        self.queue.map(|queue| (key(QUEUES, &[&queue]), key(QUEUES, &[&queue, &self.message.key.id.to_be_bytes()])))
+        let queue = self.queue?;
+        let prefix = key(QUEUES, &[&queue]);
+        let place = key(QUEUES, &[&queue, &self.message.key.id.to_be_bytes()]);
+        Some((prefix, place))
     }
 }
 
@@ -103,7 +119,9 @@ pub(super) fn numbered(table: u8, destination: &str, number: u64) -> Vec<u8> {
 
 /// Returns whether the rest of a key, after its table, is such a name and number.
 pub(super) fn is_numbered(rest: &[u8]) -> bool {
-    rest.split_last_chunk::<9>().and_then(|(name, _)| str::from_utf8(name).ok()).is_some_and(is_name)
+    // The name is followed by a zero byte and the eight bytes of the number.
+    let Some((name, _)) = rest.split_last_chunk::<9>() else { return false };
+    str::from_utf8(name).is_ok_and(is_name)
 }
 
 /// What a backlog counts.
@@ -117,15 +135,16 @@ impl Settings {
     /// Returns whether workers get no messages. The original of a restored service may be alive, or may have delivered
     /// the same messages long ago.
     pub fn pauses(&self, has_import: bool, deployment: &Deployment) -> bool {
-        self.is_paused || (has_import && deployment.active.is_some() && !self.has_resumed_restore)
+        let is_restored_with_code = has_import && deployment.active.is_some();
+        self.is_paused || (is_restored_with_code && !self.has_resumed_restore)
     }
 }
 
 impl System {
     /// Returns whether workers may deliver to a destination.
-    pub(super) fn offers(&self, destination: &str) -> bool {
-        !self.outbox.settings.pauses(self.import.is_some(), &self.registers.deployment)
-            && self.declaration().is_some_and(|all| all.destination(destination).is_some())
+    pub(super) fn may_deliver_to(&self, destination: &str) -> bool {
+        let is_paused = self.outbox.settings.pauses(self.import.is_some(), &self.registers.deployment);
+        !is_paused && self.declaration().is_some_and(|declaration| declaration.destination(destination).is_some())
     }
 
     /// Returns whether the service was restored, and its delivery has not been resumed.
@@ -168,7 +187,7 @@ impl System {
         }
     }
 
-    /// Makes the workers fetch their messages again.
+    /// Makes the workers fetch their messages again, and stores the settings.
     pub fn next_generation(&mut self) {
         self.outbox.settings.generation += 1;
         let Settings { declaration, is_paused, has_resumed_restore, generation, salt } = &self.outbox.settings;
@@ -188,39 +207,56 @@ impl System {
         }
         self.outbox.last_id += 1;
         let id = self.outbox.last_id;
+
+        // Choose the queue. To another Lockstep service, a message goes in one of 256 lanes, and each lane is a queue.
+        // Otherwise, the messages with one order key form a queue, and those without one need none.
         let queue_of = |kind: u8, name: &[u8]| -> Queue {
             let digest = Digest::of_parts(&[destination.as_bytes(), &[kind], name]);
             *digest.as_bytes().first_chunk().expect("a digest has 32 bytes")
         };
-        let ordered = (!order_key.is_empty() && !planted!("order-key-ignored")).then(|| queue_of(0, order_key));
-        let is_lockstep =
-            self.declaration().and_then(|it| it.destination(destination)).is_some_and(|it| it.is_lockstep);
+        let queue_of_lane = |lane: u8| queue_of(1, &[lane]);
+        let is_ordered = !order_key.is_empty() && !planted!("order-key-ignored");
+        let order_queue = if is_ordered { Some(queue_of(0, order_key)) } else { None };
+        let declared = self.declaration().and_then(|declaration| declaration.destination(destination));
+        let is_lockstep = declared.is_some_and(|declared| declared.is_lockstep);
         let is_in_use = |queue: Queue| self.first_in_queue(&key(QUEUES, &[&queue])).is_some();
-        // If the destination's type has changed, a message still follows the earlier ones with its order key.
-        let lane = match ordered {
-            None => is_lockstep.then_some(id as u8),
+        let lane = match order_queue {
+            None if is_lockstep => Some(id as u8),
+            None => None,
+            // If the destination's type has changed, a message still follows the earlier ones with its order key.
             Some(queue) if is_in_use(queue) => None,
-            Some([lane, ..]) => (is_lockstep || is_in_use(queue_of(1, &[lane]))).then_some(lane),
+            Some([lane, ..]) if is_lockstep || is_in_use(queue_of_lane(lane)) => Some(lane),
+            Some(_) => None,
         };
-        let key = DeliveryKey::new(Stream::of(service, self.outbox.settings.salt.as_ref(), destination), id, lane);
-        let record = Record {
-            message: Message::new(destination.clone(), key, time, request.clone()),
-            tag: Bytes::copy_from_slice(tag),
-            queue: lane.map(|lane| queue_of(1, &[lane])).or(ordered),
-        };
+        let queue = lane.map(queue_of_lane).or(order_queue);
 
-        let value =
-            Writer::encode(|out| record.message.write(out).bytes(tag).option(record.queue, |it, out| out.raw(&it)));
+        // Store the message.
+        let stream = Stream::of(service, self.outbox.settings.salt.as_ref(), destination);
+        let message = Message::new(destination.clone(), DeliveryKey::new(stream, id, lane), time, request.clone());
+        let record = Record { message, tag: Bytes::copy_from_slice(tag), queue };
+        let value = Writer::encode(|out| {
+            record.message.write(out).bytes(tag).option(record.queue, |queue, out| out.raw(&queue))
+        });
         self.store.put(&record.key(MESSAGES), &value);
         self.count_backlog(Item::Message(&record), 1);
-        if let Some(queue) = ordered.filter(|_| self.tracks_attempts()) {
-            self.take_turn(&record, queue);
+
+        // Line it up for the handler and for delivery.
+        if let Some(order_queue) = order_queue
+            && self.tracks_attempts()
+        {
+            self.take_turn(&record, order_queue);
         }
-        let is_first = record.queue_keys().is_none_or(|(queue, place)| {
+        let mut is_first = true;
+        if let Some((prefix, place)) = record.queue_keys() {
             self.store.put(&place, &[]);
-            self.first_in_queue(&queue) == Some(id)
-        });
-        if is_first && self.may_go(&record) { self.make_ready(destination, id) } else { self.save_counters() }
+            is_first = self.first_in_queue(&prefix) == Some(id);
+        }
+        if is_first && self.may_go(&record) {
+            self.make_ready(destination, id);
+        } else {
+            // The last id has changed. `make_ready` saves it too.
+            self.save_counters();
+        }
     }
 
     pub fn message(&self, destination: &str, id: u64) -> Option<(Record, MessageState)> {
@@ -278,10 +314,13 @@ impl System {
             _ => {}
         }
         self.store.delete(&record.key(STATES));
-        if let Some((queue, place)) = record.queue_keys()
-            && self.store.delete(&place)
-            && let Some(next) = self.first_in_queue(&queue)
-            && let Some((next, MessageState::Waiting)) = self.message(destination, next)
+
+        let Some((prefix, place)) = record.queue_keys() else { return };
+        // A message whose answer was kept has left its queue already.
+        let was_queued = self.store.delete(&place);
+        if was_queued
+            && let Some(next_id) = self.first_in_queue(&prefix)
+            && let Some((next, MessageState::Waiting)) = self.message(destination, next_id)
             && !planted!("queue-not-released")
         {
             self.release(&next);
@@ -291,27 +330,37 @@ impl System {
     /// Makes a waiting message ready, unless it still has to wait.
     pub(super) fn release(&mut self, record: &Record) {
         let id = record.message.key.id;
-        if record.queue_keys().is_none_or(|(queue, _)| self.first_in_queue(&queue) == Some(id)) && self.may_go(record) {
+        let is_first = match record.queue_keys() {
+            Some((prefix, _)) => self.first_in_queue(&prefix) == Some(id),
+            None => true,
+        };
+        if is_first && self.may_go(record) {
             self.make_ready(&record.message.destination, id);
         }
     }
 
+    /// Returns whether the first message of a queue may become ready.
+    ///
     /// A message waits for the handlers of the earlier ones, which may cancel it. In a lane, that would also hold up
     /// the messages with other order keys, so only its answer waits there.
     fn may_go(&self, Record { message, .. }: &Record) -> bool {
         message.key.lane.is_some() || self.has_turn(&message.destination, message.key.id)
     }
 
-    pub(super) fn first_in_queue(&self, queue: &[u8]) -> Option<u64> {
-        split_number(&self.under(queue).next()?.0).map(|(id, _)| id)
+    /// Returns the lowest id in the queue whose keys have this prefix.
+    pub(super) fn first_in_queue(&self, prefix: &[u8]) -> Option<u64> {
+        let (place, _) = self.under(prefix).next()?;
+        let (id, _) = split_number(&place)?;
+        Some(id)
     }
 
+    /// Gives a message the next ticket, under which workers find it.
     fn make_ready(&mut self, destination: &str, id: u64) {
         self.outbox.last_ticket += 1;
         let ticket = self.outbox.last_ticket;
         self.store.put(&numbered(TICKETS, destination, ticket), &id.to_be_bytes());
-        self.store
-            .put(&numbered(STATES, destination, id), &Writer::encode(|out| MessageState::Ready(ticket).write(out)));
+        let state = Writer::encode(|out| MessageState::Ready(ticket).write(out));
+        self.store.put(&numbered(STATES, destination, id), &state);
         self.save_counters();
     }
 
@@ -330,8 +379,11 @@ impl System {
         };
         let add = |sum: &mut u64, amount: u64| *sum = sum.saturating_add_signed(sign * amount.cast_signed());
         let backlog = self.outbox.backlogs.entry(destination.to_owned()).or_default();
-        add(&mut backlog.messages, matches!(item, Item::Message(_)).into());
-        add(&mut backlog.unhandled, matches!(item, Item::State(MessageState::Answered(_))).into());
+        match item {
+            Item::Message(_) => add(&mut backlog.messages, 1),
+            Item::State(MessageState::Answered(_)) => add(&mut backlog.unhandled, 1),
+            Item::State(_) => {}
+        }
         add(&mut backlog.bytes, bytes);
         add(&mut self.totals.message_bytes, bytes);
         if backlog.bytes == 0 {
@@ -348,23 +400,30 @@ impl System {
                     is_paused: reader.flag("pause")?,
                     has_resumed_restore: reader.flag("resumption")?,
                     generation: count(reader, "generation")?,
-                    salt: (reader.remaining() > 0).then(|| reader.array("salt")).transpose()?,
+                    salt: if reader.remaining() > 0 { Some(reader.array("salt")?) } else { None },
                 };
                 Ok(true)
             }
             [COUNTERS] => {
-                (self.outbox.last_id, self.outbox.last_ticket) =
-                    (count(reader, "last id")?, count(reader, "last ticket")?);
+                let last_id = count(reader, "last id")?;
+                let last_ticket = count(reader, "last ticket")?;
+                self.outbox.last_id = last_id;
+                self.outbox.last_ticket = last_ticket;
                 Ok(true)
             }
-            [MESSAGES, ..] => Record::read(reader).map(|record| {
+            [MESSAGES, ..] => {
+                let record = Record::read(reader)?;
                 self.count_backlog(Item::Message(&record), 1);
-                key == record.key(MESSAGES)
-            }),
-            [STATES, rest @ ..] => MessageState::read(reader).map(|state| {
+                Ok(key == record.key(MESSAGES))
+            }
+            [STATES, rest @ ..] => {
+                let state = MessageState::read(reader)?;
                 self.count_backlog(Item::State(&state), 1);
-                state.answer().map_or(is_numbered(rest), |it| key == numbered(STATES, &it.destination, it.key.id))
-            }),
+                match state.answer() {
+                    Some(answer) => Ok(key == numbered(STATES, &answer.destination, answer.key.id)),
+                    None => Ok(is_numbered(rest)),
+                }
+            }
             [TICKETS, rest @ ..] => reader.u64("id").map(|_| is_numbered(rest)),
             [QUEUES, rest @ ..] => Ok(rest.len() == size_of::<(Queue, u64)>()),
             _ => Ok(false),

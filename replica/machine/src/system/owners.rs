@@ -17,7 +17,8 @@ impl System {
     }
 
     pub fn owner(&self, session: SessionId) -> Option<Digest> {
-        self.store.get(&entry_of(OWNERS, session))?.first_chunk().copied().map(Digest::from_bytes)
+        let value = self.store.get(&entry_of(OWNERS, session))?;
+        Some(Digest::from_bytes(*value.first_chunk()?))
     }
 
     /// Gives a session that has no owner to a caller.
@@ -40,7 +41,8 @@ impl System {
     pub fn session_sources(&self) -> impl Iterator<Item = (SessionId, Source)> {
         self.under(&[SOURCES]).filter_map(|(session, source)| {
             let (height, index) = split_number(&session)?;
-            let session = SessionId { height: Height::new(height), index: u32::from_be_bytes(index.try_into().ok()?) };
+            let index = u32::from_be_bytes(index.try_into().ok()?);
+            let session = SessionId { height: Height::new(height), index };
             Some((session, Source::from_bytes(*source.first_chunk()?)))
         })
     }

@@ -59,9 +59,13 @@ fn read_quota(reader: &mut Reader) -> Result<Quota, DecodeError> {
 
 fn read_deployment(reader: &mut Reader) -> Result<Deployment, DecodeError> {
     let deployment = Deployment::read(reader)?;
-    (deployment.version <= COUNT_MAX).then_some(deployment).ok_or(DecodeError::OutOfRange { what: "code version" })
+    if deployment.version > COUNT_MAX {
+        return Err(DecodeError::OutOfRange { what: "code version" });
+    }
+    Ok(deployment)
 }
 
+/// Reads a counter, which must not exceed [`COUNT_MAX`].
 pub(super) fn count(reader: &mut Reader, what: &'static str) -> Result<u64, DecodeError> {
     match reader.u64(what)? {
         count @ 0..=COUNT_MAX => Ok(count),

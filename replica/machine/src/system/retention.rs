@@ -32,7 +32,8 @@ pub struct Retention {
     pub event_bytes: u64,
     /// The size of the remembered idempotency keys and their replies.
     pub key_bytes: u64,
-    /// The microseconds for which a key is always remembered. Such keys may [exceed](crate::KEY_GROWTH_MAX) `key_bytes`.
+    /// The microseconds for which a key is always remembered. Such keys may [exceed](crate::KEY_GROWTH_MAX)
+    /// `key_bytes`.
     pub key_age_min: u64,
     /// The microseconds after which a key is forgotten even if there is space, unless the service has another period.
     pub key_age_max: u64,
@@ -82,7 +83,10 @@ pub struct Reach {
 
 impl Reach {
     fn of(age: Option<u64>, period: u64, bytes: u64, room: u64) -> Self {
-        Reach { age, age_wanted: if bytes >= room / 16 * 15 { period / 16 * 15 } else { 0 } }
+        // Both comparisons leave a margin of a sixteenth.
+        let fills_room = bytes >= room / 16 * 15;
+        let age_wanted = if fills_room { period / 16 * 15 } else { 0 };
+        Reach { age, age_wanted }
     }
 
     /// Returns whether the lack of space makes the age clearly less than the period.
@@ -115,9 +119,10 @@ impl System {
     }
 
     pub(super) fn restore_settings(&mut self, value: &[u8]) -> Result<(), &'static str> {
-        let read = |it: &mut Reader<&[u8]>| {
-            let (periods, last_mark) = (RetentionPeriods::read(it)?, (it.u64("event")?, it.u64("time")?));
-            Ok::<_, DecodeError>(Settings { periods, last_mark })
+        let read = |reader: &mut Reader<&[u8]>| -> Result<Settings, DecodeError> {
+            let periods = RetentionPeriods::read(reader)?;
+            let last_mark = (reader.u64("event")?, reader.u64("time")?);
+            Ok(Settings { periods, last_mark })
         };
         self.settings = Reader::decode(value, read).map_err(|_| "malformed retention")?;
         Ok(())
@@ -132,16 +137,21 @@ impl System {
         self.room_from(state_bytes, self.sizes())
     }
 
+    /// Returns the room beside a state of this size, for tables that have these `sizes`.
     fn room_from(&self, state_bytes: u64, sizes: Room) -> Room {
         let quota = &self.registers.quota;
         let spare = if self.level() >= FeatureLevel::DEADLINES { quota.spare_bytes(state_bytes) } else { 0 };
-        // Without the rounding, each block would lose a part of an entry.
-        let kept = |size: u64| if quota.is_disk_low() { size.next_multiple_of(1 << 20) } else { u64::MAX };
-        let share = |divisor: u64, size: u64| (spare / divisor).min(kept(size));
-        let Retention { key_bytes, event_bytes, .. } = self.retention;
-        Room { keys: key_bytes.max(share(2, sizes.keys)), events: event_bytes.max(share(4, sizes.events)) }
+        let mut for_keys = spare / 2;
+        let mut for_events = spare / 4;
+        // On a nearly full disk, a table does not grow. Without the rounding, each block would lose a part of an entry.
+        if quota.is_disk_low() {
+            for_keys = for_keys.min(sizes.keys.next_multiple_of(1 << 20));
+            for_events = for_events.min(sizes.events.next_multiple_of(1 << 20));
+        }
+        Room { keys: self.retention.key_bytes.max(for_keys), events: self.retention.event_bytes.max(for_events) }
     }
 
+    /// Notes the sizes before a block, and derives its limits from them.
     pub fn begin_block(&mut self, state_bytes: u64) {
         self.block.before = (state_bytes, self.sizes());
         self.set_block_limits(state_bytes);
@@ -150,9 +160,10 @@ impl System {
     fn set_block_limits(&mut self, state_bytes: u64) {
         let (state_before, sizes) = self.block.before;
         let is_bounded = self.level() >= FeatureLevel::DEADLINES;
-        let shrink = if is_bounded { SHRINK_BYTES_MAX + state_bytes.saturating_sub(state_before) } else { u64::MAX };
+        let state_growth = state_bytes.saturating_sub(state_before);
+        let shrink_max = if is_bounded { SHRINK_BYTES_MAX + state_growth } else { u64::MAX };
         self.block.floor =
-            Room { keys: sizes.keys.saturating_sub(shrink), events: sizes.events.saturating_sub(shrink) };
+            Room { keys: sizes.keys.saturating_sub(shrink_max), events: sizes.events.saturating_sub(shrink_max) };
         self.block.room = self.room_from(state_bytes, sizes);
     }
 
@@ -175,30 +186,46 @@ impl System {
     /// Returns whether the period keeps an event that is beyond the fixed size of the history.
     pub(super) fn keeps_event(&self, sequence: u64) -> bool {
         let Some(period) = self.periods().event_seconds else { return false };
-        let is_old = |(last, age)| sequence <= last && age >= micros(period);
-        self.totals.event_bytes <= self.block.room.events && !self.first_mark().is_some_and(is_old)
+        if self.totals.event_bytes > self.block.room.events {
+            return false;
+        }
+        // An event is at least as old as a mark at or above its number.
+        let is_expired = self.first_mark().is_some_and(|(marked, age)| sequence <= marked && age >= micros(period));
+        !is_expired
     }
 
     /// Returns the event number and the age of the oldest mark.
     fn first_mark(&self) -> Option<(u64, u64)> {
         let (event, time) = self.first::<MARKS>()?;
-        Some((split_number(&event)?.0, self.registers.clock.saturating_sub(split_number(&time)?.0)))
+        let (event, _) = split_number(&event)?;
+        let (time, _) = split_number(&time)?;
+        Some((event, self.registers.clock.saturating_sub(time)))
     }
 
+    /// Drops the mark of an event, if it has one.
     pub(super) fn on_event_dropped(&mut self, sequence: u64) {
-        if sequence <= self.settings.last_mark.0 {
+        let (last_marked, _) = self.settings.last_mark;
+        if sequence <= last_marked {
             self.store.delete(&key(MARKS, &[&sequence.to_be_bytes()]));
         }
     }
 
     /// Adds a mark if one is due.
     fn mark_events(&mut self) {
+        let Some(period) = self.periods().event_seconds else { return };
         // An import sets the clock at its end.
-        let Some(period) = self.periods().event_seconds.filter(|_| !self.is_importing()) else { return };
-        let ((marked, at), (event, now)) = (self.settings.last_mark, (self.registers.last_event, self.registers.clock));
-        let is_due = marked == 0 || now.saturating_sub(at) >= micros(period) / MARKS_PER_PERIOD;
+        if self.is_importing() {
+            return;
+        }
+
+        let (last_marked, marked_at) = self.settings.last_mark;
+        let event = self.registers.last_event;
+        let now = self.registers.clock;
+        let is_due = last_marked == 0 || now.saturating_sub(marked_at) >= micros(period) / MARKS_PER_PERIOD;
         // A mark goes with its event, which must therefore exist.
-        if is_due && event > marked && event == self.totals.event_run.1 && self.totals.events > 0 {
+        let (_, last_of_run) = self.totals.event_run;
+        let event_exists = event == last_of_run && self.totals.events > 0;
+        if is_due && event > last_marked && event_exists {
             self.store.put(&key(MARKS, &[&event.to_be_bytes()]), &now.to_be_bytes());
             self.store_settings(Settings { last_mark: (event, now), ..self.settings });
         }
@@ -206,13 +233,16 @@ impl System {
 
     /// Returns how far back the keys and the events reach.
     pub fn reach(&self, room: Room) -> (Reach, Reach) {
-        let of_events = |period| {
-            let age = self.first_mark().map(|(_, age)| age);
-            Reach::of(age, micros(period), self.totals.event_bytes, room.events)
-        };
         let key_room = room.keys.min(self.key_bytes_max(room));
         let keys = Reach::of(self.oldest_key_age(), self.key_period(), self.totals.key_bytes, key_room);
-        (keys, self.periods().event_seconds.map(of_events).unwrap_or_default())
+        let events = match self.periods().event_seconds {
+            Some(period) => {
+                let age = self.first_mark().map(|(_, age)| age);
+                Reach::of(age, micros(period), self.totals.event_bytes, room.events)
+            }
+            None => Reach::default(),
+        };
+        (keys, events)
     }
 }
 

@@ -44,8 +44,12 @@ impl Position {
     /// Splits a key into the position and the timer's name.
     fn split(key: &[u8]) -> Option<(Position, &[u8])> {
         let (version, rest) = split_number(key)?;
-        let (&doublings, rest) = rest.split_first().filter(|(doublings, _)| **doublings <= RETRY_DOUBLINGS_MAX)?;
-        split_number(rest).map(|(deadline, name)| (Position { version, doublings, deadline }, name))
+        let (&doublings, rest) = rest.split_first()?;
+        if doublings > RETRY_DOUBLINGS_MAX {
+            return None;
+        }
+        let (deadline, name) = split_number(rest)?;
+        Some((Position { version, doublings, deadline }, name))
     }
 }
 
@@ -60,18 +64,22 @@ impl System {
         if !self.backs_off() {
             return self.set_timer(name, TIMER_RETRY_MS);
         }
-        let (version, doublings) = (self.registers.deployment.version, earlier_failures.min(RETRY_DOUBLINGS_MAX));
-        let deadline = self.registers.clock + ((TIMER_RETRY_MS * 1000) << doublings);
+        let version = self.registers.deployment.version;
+        let doublings = earlier_failures.min(RETRY_DOUBLINGS_MAX);
+        let delay_micros = (TIMER_RETRY_MS * 1000) << doublings;
+        let deadline = self.registers.clock + delay_micros;
         self.enqueue_timer(name, &Position { version, doublings, deadline }.encode());
     }
 
     /// Removes a retry that is due in the tick which started at `before`. Returns its name and its failures, which are
     /// counted only as far as they affect the delay.
     pub fn take_due_retry(&mut self, before: u64) -> Option<(Vec<u8>, u8)> {
-        if before / RETRY_INTERVAL == self.registers.clock / RETRY_INTERVAL {
+        let now = self.registers.clock;
+        let has_entered_next_interval = before / RETRY_INTERVAL != now / RETRY_INTERVAL;
+        if !has_entered_next_interval {
             return None;
         }
-        let (position, name) = self.first_retries().find(|(it, _)| self.due_at(*it) <= self.registers.clock)?;
+        let (position, name) = self.first_retries().find(|(position, _)| self.due_at(*position) <= now)?;
         let name = name.to_vec();
         self.store.delete(&key(RETRIES, &[&position.encode(), &name]));
         self.cancel_timer(&name);
@@ -81,7 +89,9 @@ impl System {
     /// Returns the time at which a tick would run a retry.
     pub(super) fn next_retry(&self) -> Option<u64> {
         let due = self.first_retries().map(|(position, _)| self.due_at(position)).min()?;
-        due.max(self.registers.clock + 1).checked_next_multiple_of(RETRY_INTERVAL)
+        // An overdue retry also waits until the clock enters the next interval.
+        let earliest = due.max(self.registers.clock + 1);
+        earliest.checked_next_multiple_of(RETRY_INTERVAL)
     }
 
     fn due_at(&self, position: Position) -> u64 {
@@ -90,22 +100,28 @@ impl System {
 
     /// Iterates over the earliest retry for each delay.
     fn first_retries(&self) -> impl Iterator<Item = (Position, Key<'_>)> {
-        let from = |start: &[u8]| {
+        let first_from = |start: &[u8]| {
             let (key, _) = self.store.range(Bound::Included(start), Bound::Excluded(&[RETRIES + 1])).next()?;
-            Some((Position::split(&key[1..])?.0, key.skip(1 + POSITION_BYTES)))
+            let (position, _) = Position::split(&key[1..])?;
+            Some((position, key.skip(1 + POSITION_BYTES)))
         };
-        let firsts = std::iter::successors(from(&[RETRIES]), move |(last, _)| {
-            from(&key(RETRIES, &[&Position { doublings: last.doublings + 1, deadline: 0, ..*last }.encode()]))
+        // The retries with one version and delay are sorted by deadline, so the search skips all but the first of them.
+        let firsts = std::iter::successors(first_from(&[RETRIES]), move |(previous, _)| {
+            let next_delay = Position { doublings: previous.doublings + 1, deadline: 0, ..*previous };
+            first_from(&key(RETRIES, &[&next_delay.encode()]))
         });
         firsts.take(usize::from(RETRY_DOUBLINGS_MAX) + 1)
     }
 }
 
+/// Returns when a retry at this position is due under this version of the code, and how often it has failed.
 pub(super) fn read_position(position: &[u8], version: u64) -> Option<(u64, u8)> {
     Position::split(position).map(|(position, _)| (position.due_at(version), position.doublings + 1))
 }
 
 pub(super) fn check(key: &[u8]) -> Result<(), &'static str> {
-    let valid = Position::split(key).filter(|(_, name)| name.len() <= Transaction::TIMER_NAME_BYTES_MAX);
-    valid.map(drop).ok_or("malformed retry of a timer")
+    match Position::split(key) {
+        Some((_, name)) if name.len() <= Transaction::TIMER_NAME_BYTES_MAX => Ok(()),
+        _ => Err("malformed retry of a timer"),
+    }
 }

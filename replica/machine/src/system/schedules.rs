@@ -31,11 +31,16 @@ impl System {
 
     /// Advances the earliest schedule and returns its name, if it is due.
     pub fn take_due_schedule(&mut self, now: LogTime) -> Option<Vec<u8>> {
-        let (time, name) = self.first_schedule().filter(|(time, _)| *time <= now.as_millis().min(NEVER - 1))?;
+        let (time, name) = self.first_schedule()?;
+        if time == NEVER || time > now.as_millis() {
+            return None;
+        }
         let name = name.to_vec();
         self.store.delete(&queue_key(time, &name));
+
         let Schedule { cron, zone, .. } = self.find_schedule(&name)?;
-        self.set_schedule(&name, &Timetable::parse(&cron, &zone).ok()?, now);
+        let timetable = Timetable::parse(&cron, &zone).ok()?;
+        self.set_schedule(&name, &timetable, now);
         self.drop_retry(&name);
         Some(name)
     }
@@ -46,10 +51,16 @@ impl System {
 
     /// Returns the size that the schedules would have after a call's changes.
     pub(super) fn schedule_bytes_after(&self, changes: &[ScheduleChange]) -> u64 {
-        last_changes(changes).into_iter().fold(self.totals.schedule_bytes, |total, (name, new)| {
-            let old = self.find_schedule(name).map_or(0, |old| schedule_bytes(name, [&old.cron, &old.zone]));
-            total - old + new.map_or(0, |new| schedule_bytes(name, new.texts()))
-        })
+        let mut total = self.totals.schedule_bytes;
+        for (name, new) in last_changes(changes) {
+            if let Some(old) = self.find_schedule(name) {
+                total -= schedule_bytes(name, [&old.cron, &old.zone]);
+            }
+            if let Some(new) = new {
+                total += schedule_bytes(name, new.texts());
+            }
+        }
+        total
     }
 
     /// Applies a call's changes. An equal schedule keeps its next run, even if that is overdue.
@@ -69,7 +80,8 @@ impl System {
 
     fn set_schedule(&mut self, name: &[u8], timetable: &Timetable, now: LogTime) {
         self.remove_schedule(name);
-        let (time, [cron, zone]) = (timetable.next_after(now).map_or(NEVER, LogTime::as_millis), timetable.texts());
+        let time = timetable.next_after(now).map_or(NEVER, LogTime::as_millis);
+        let [cron, zone] = timetable.texts();
         let value = Writer::encode(|out| out.u64(time).bytes(cron.as_bytes()).bytes(zone.as_bytes()));
         self.store.put(&key(BY_NAME, &[name]), &value);
         self.store.put(&queue_key(time, name), &[]);
@@ -83,21 +95,30 @@ impl System {
         self.totals.schedule_bytes -= schedule_bytes(name, [&cron, &zone]);
     }
 
+    /// Cancels the retry of a schedule's failed run. A timer of the same name stays, unless it has failed too.
     fn drop_retry(&mut self, name: &[u8]) {
         if self.failures(name).is_some_and(|failures| failures > 0) {
             self.cancel_timer(name);
         }
     }
 
+    /// Returns the time of the earliest run, and the name of its schedule.
     fn first_schedule(&self) -> Option<(u64, Key<'_>)> {
         // Most services have none, and each block asks.
-        (self.totals.schedule_bytes > 0).then(|| split_key(self.first::<BY_TIME>()?.0))?
+        if self.totals.schedule_bytes == 0 {
+            return None;
+        }
+        let (entry, _) = self.first::<BY_TIME>()?;
+        split_key(entry)
     }
 
     pub(super) fn restore_schedule(&mut self, name: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let schedule = decode(name, value).ok().filter(|_| name.len() <= Transaction::TIMER_NAME_BYTES_MAX);
-        let timetable =
-            schedule.and_then(|it| Timetable::parse(&it.cron, &it.zone).ok()).ok_or("malformed schedule")?;
+        let malformed = "malformed schedule";
+        let schedule = decode(name, value).map_err(|_| malformed)?;
+        if name.len() > Transaction::TIMER_NAME_BYTES_MAX {
+            return Err(malformed);
+        }
+        let timetable = Timetable::parse(&schedule.cron, &schedule.zone).map_err(|_| malformed)?;
         self.totals.schedule_bytes += schedule_bytes(name, timetable.texts());
         Ok(())
     }
@@ -105,15 +126,19 @@ impl System {
 
 pub(super) fn decode(name: &[u8], value: &[u8]) -> Result<Schedule, DecodeError> {
     Reader::decode(value, |reader| {
-        let next = Some(reader.u64("time")?).filter(|time| *time != NEVER).map(LogTime::from_millis);
-        let (cron, zone) = (reader.text(TEXT_BYTES_MAX, "cron expression")?, reader.text(TEXT_BYTES_MAX, "zone")?);
+        let time = reader.u64("time")?;
+        let next = if time == NEVER { None } else { Some(LogTime::from_millis(time)) };
+        let cron = reader.text(TEXT_BYTES_MAX, "cron expression")?;
+        let zone = reader.text(TEXT_BYTES_MAX, "zone")?;
         Ok(Schedule::new(Bytes::copy_from_slice(name), cron, zone, next))
     })
 }
 
 pub(super) fn check_time(key: &[u8]) -> Result<(), &'static str> {
-    let valid = split_number(key).filter(|(_, name)| name.len() <= Transaction::TIMER_NAME_BYTES_MAX);
-    valid.map(drop).ok_or("malformed time of a schedule")
+    match split_number(key) {
+        Some((_, name)) if name.len() <= Transaction::TIMER_NAME_BYTES_MAX => Ok(()),
+        _ => Err("malformed time of a schedule"),
+    }
 }
 
 fn last_changes(changes: &[ScheduleChange]) -> BTreeMap<&[u8], Option<&Timetable>> {

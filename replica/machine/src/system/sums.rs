@@ -1,4 +1,5 @@
-//! Stores in a checkpoint what the system keeps in memory beside its tables. A restore would compute it from all entries.
+//! Stores in a checkpoint what the system keeps in memory beside its tables. A restore would compute it from all
+//! entries.
 
 use lockstep_types::DecodeError;
 use lockstep_types::codec::{Reader, Writer};
@@ -71,7 +72,12 @@ impl System {
             openings: _,
             loaded_code: _,
         } = self;
-        { *totals }.fields().iter().fold(&mut *out, |out, total| out.u64(**total));
+
+        // `fields` also serves for reading, so it needs a mutable copy.
+        let mut totals = *totals;
+        for total in totals.fields() {
+            out.u64(*total);
+        }
         out.list(&Vec::from_iter(senders), |(stream, bytes), out| out.raw(stream.as_bytes()).u64(**bytes));
         out.list(&Vec::from_iter(key_holdings), |((client, connection), bytes), out| {
             out.u32(*client).option(*connection, |connection, out| out.u32(connection)).u64(**bytes)
@@ -88,18 +94,22 @@ impl System {
                 self.admit(&[table], &value).map_err(|what| DecodeError::OutOfRange { what })?;
             }
         }
+
         for total in self.totals.fields() {
             *total = reader.u64("total")?;
         }
         for _ in 0..reader.u32("senders")? {
-            self.senders.insert(Stream::from_bytes(reader.array("stream")?), reader.u64("results")?);
+            let stream = Stream::from_bytes(reader.array("stream")?);
+            self.senders.insert(stream, reader.u64("results")?);
         }
         for _ in 0..reader.u32("holders")? {
-            let holder = (reader.u32("client")?, reader.option(|reader| reader.u32("connection"))?);
-            self.key_holdings.insert(holder, reader.u64("holding")?);
+            let client = reader.u32("client")?;
+            let connection = reader.option(|reader| reader.u32("connection"))?;
+            self.key_holdings.insert((client, connection), reader.u64("holding")?);
         }
         for _ in 0..reader.u32("backlogs")? {
-            let sums = self.outbox.backlogs.entry(reader.text(usize::MAX, "destination")?).or_default();
+            let destination = reader.text(usize::MAX, "destination")?;
+            let sums = self.outbox.backlogs.entry(destination).or_default();
             for sum in [&mut sums.messages, &mut sums.unhandled, &mut sums.bytes] {
                 *sum = reader.u64("backlog")?;
             }

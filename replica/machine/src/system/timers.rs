@@ -3,6 +3,21 @@
 //! Timers do not use the blocks' timestamps. Those include outages, and after a long outage every lease
 //! would expire before its holder could reconnect. The service clock instead adds up intervals that leaders measured
 //! with their monotonic clocks. The intervals do not overlap, so a timer never fires early.
+//!
+//! A timer has two entries. One maps its name to its *position*, and the other is its place in a queue, whose key
+//! starts with that position. If the clock is at 1 s and the machine sets the timer `lock` to 5 s, the entries are:
+//!
+//! ```text
+//! t "lock"          ->  6 s
+//! u 6 s "lock"      ->  (empty)
+//! ```
+//!
+//! If its handler fails at 6 s under version 3 of the code, the timer moves to the queue of [retries]:
+//!
+//! ```text
+//! t "lock"                              ->  version 3, 0 doublings, 11 s
+//! v version 3, 0 doublings, 11 s "lock" ->  (empty)
+//! ```
 
 use std::collections::BTreeMap;
 
@@ -23,6 +38,7 @@ pub const TIMERS_MAX: u64 = 1 << 18;
 pub const TICK_MAX: u64 = 1_000_000;
 
 impl System {
+    /// Advances the clock by one tick of this many microseconds.
     pub fn advance_clock(&mut self, elapsed: u64) {
         let elapsed = if self.totals.timers > 0 { elapsed.min(TICK_MAX) } else { elapsed };
         self.skip_clock(elapsed);
@@ -39,26 +55,33 @@ impl System {
             return None;
         }
         let timer = self.next_deadline().map(|deadline| deadline.saturating_sub(self.registers.clock));
-        timer.into_iter().chain(self.next_schedule(now)).min()
+        let schedule = self.next_schedule(now);
+        earliest(timer, schedule)
     }
 
+    /// Returns the service clock at which the next timer or retry is due.
     fn next_deadline(&self) -> Option<u64> {
         if self.totals.timers == 0 {
             return None;
         }
-        self.first_timer().map(|(deadline, _)| deadline).into_iter().chain(self.next_retry()).min()
+        let timer = self.first_timer().map(|(deadline, _)| deadline);
+        earliest(timer, self.next_retry())
     }
 
     /// Iterates over the names of the timers that a tick of this length would make due, apart from retries.
     pub fn timers_due_within(&self, elapsed: u64) -> impl Iterator<Item = Key<'_>> {
         let timers = self.under(&[BY_DEADLINE]).map_while(|(key, _)| split_key(key));
-        timers.map_while(move |(deadline, name)| (deadline <= self.registers.clock + elapsed).then_some(name))
+        timers.take_while(move |(deadline, _)| *deadline <= self.registers.clock + elapsed).map(|(_, name)| name)
     }
 
     /// Removes the earliest timer and returns its name, if it is due.
     pub fn take_due_timer(&mut self) -> Option<Vec<u8>> {
-        let (deadline, name) = self.first_timer().filter(|(deadline, _)| *deadline <= self.registers.clock)?;
+        let (deadline, name) = self.first_timer()?;
+        if deadline > self.registers.clock {
+            return None;
+        }
         let name = name.to_vec();
+        // `cancel_timer` finds this entry only through the one by name, which a snapshot may lack.
         self.store.delete(&queue_key(&deadline.to_be_bytes(), &name));
         self.cancel_timer(&name);
         Some(name)
@@ -80,13 +103,17 @@ impl System {
 
     /// Returns the size that the timers would have after a call's changes.
     pub(super) fn timer_bytes_after(&self, changes: &[(Vec<u8>, Option<u64>)]) -> u64 {
-        last_changes(changes).into_iter().fold(self.totals.timer_bytes, |total, (name, delay)| {
-            match (self.store.get(&key(BY_NAME, &[name])), delay) {
-                (None, Some(_)) => total + timer_bytes(name),
-                (Some(_), None) => total - timer_bytes(name),
-                _ => total,
+        let mut total = self.totals.timer_bytes;
+        for (name, delay_ms) in last_changes(changes) {
+            let is_set = self.has_timer(name);
+            let will_be_set = delay_ms.is_some();
+            if will_be_set && !is_set {
+                total += timer_bytes(name);
+            } else if is_set && !will_be_set {
+                total -= timer_bytes(name);
             }
-        })
+        }
+        total
     }
 
     /// Applies all of a call's timer changes, or none.
@@ -95,9 +122,12 @@ impl System {
         let set = last.values().flatten().count() as u64;
         let replaced = last.keys().filter(|name| self.has_timer(name)).count() as u64;
         let count = self.totals.timers + set - replaced;
-        if self.level() < FeatureLevel::DEADLINES && count > TIMERS_MAX && count > TIMERS_MAX + self.job_count() {
+        let has_limit = self.level() < FeatureLevel::DEADLINES;
+        // The timers of jobs do not count. The cheap comparison goes first, because counting jobs visits all backlogs.
+        if has_limit && count > TIMERS_MAX && count > TIMERS_MAX + self.job_count() {
             return Err(FailureCode::TooManyTimers.into());
         }
+
         for (name, delay_ms) in last {
             match delay_ms {
                 Some(delay_ms) => self.set_timer(name, delay_ms),
@@ -109,7 +139,8 @@ impl System {
 
     /// Sets a timer. Its deadline is always in the future, so a handler that sets a timer cannot loop within a block.
     pub fn set_timer(&mut self, name: &[u8], delay_ms: u64) {
-        let deadline = self.registers.clock.saturating_add(delay_ms.saturating_mul(1000).max(1));
+        let delay_micros = delay_ms.saturating_mul(1000).max(1);
+        let deadline = self.registers.clock.saturating_add(delay_micros);
         self.enqueue_timer(name, &deadline.to_be_bytes());
     }
 
@@ -131,12 +162,16 @@ impl System {
         self.totals.timer_bytes -= timer_bytes(name);
     }
 
+    /// Returns the deadline and the name of the earliest timer, apart from retries.
     fn first_timer(&self) -> Option<(u64, Key<'_>)> {
-        split_key(self.first::<BY_DEADLINE>()?.0)
+        let (entry, _) = self.first::<BY_DEADLINE>()?;
+        split_key(entry)
     }
 
     pub(super) fn restore_timer(&mut self, name: &[u8], position: &[u8]) -> Result<(), &'static str> {
-        if position.len() != size_of::<u64>() && !(self.backs_off() && position.len() == retries::POSITION_BYTES) {
+        let is_deadline = position.len() == size_of::<u64>();
+        let is_retry = self.backs_off() && position.len() == retries::POSITION_BYTES;
+        if !is_deadline && !is_retry {
             return Err("malformed timer");
         }
         self.totals.timers += 1;
@@ -147,7 +182,19 @@ impl System {
 
 /// Returns when a timer at this position is due under this version of the code, and how often it has failed.
 pub(super) fn read_position(position: &[u8], version: u64) -> Option<(u64, u8)> {
-    retries::read_position(position, version).or_else(|| split_number(position).map(|(deadline, _)| (deadline, 0)))
+    if let Some(retry) = retries::read_position(position, version) {
+        return Some(retry);
+    }
+    let (deadline, _) = split_number(position)?;
+    Some((deadline, 0))
+}
+
+/// Returns the earlier of two times, either of which may be missing.
+fn earliest(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
+    }
 }
 
 /// Returns the last change of each timer.
@@ -167,6 +214,8 @@ pub(super) fn check_deadline(key: &[u8]) -> Result<(), &'static str> {
     }
 }
 
+/// Returns the key of a timer's place in its queue. The length of the position tells which queue that is.
 fn queue_key(position: &[u8], name: &[u8]) -> Vec<u8> {
-    key(if position.len() == retries::POSITION_BYTES { retries::RETRIES } else { BY_DEADLINE }, &[position, name])
+    let table = if position.len() == retries::POSITION_BYTES { retries::RETRIES } else { BY_DEADLINE };
+    key(table, &[position, name])
 }
