@@ -19,20 +19,30 @@ impl Greedy {
     pub fn among(mut holdings: Vec<(Source, u64)>, limit: u64) -> Self {
         holdings.sort_unstable_by_key(|(source, _)| *source);
         let sum = |holdings: &[(Source, u64)]| holdings.iter().map(|(_, amount)| amount).sum::<u64>();
-        let greedy = holdings.chunk_by(|(one, _), (other, _)| one.client == other.client).filter_map(|of_client| {
-            let held = Some(sum(of_client)).filter(|held| *held > limit / 2)?;
-            let main = of_client.chunk_by(|(one, _), (other, _)| one == other).find(|it| sum(it) > held / 2);
-            Some(Client { number: of_client[0].0.client, main_connection: main.map(|it| it[0].0.connection) })
-        });
-        Greedy(greedy.collect())
+
+        let mut greedy = Vec::new();
+        for of_client in holdings.chunk_by(|(one, _), (other, _)| one.client == other.client) {
+            let held = sum(of_client);
+            if held <= limit / 2 {
+                continue;
+            }
+            let mut by_connection = of_client.chunk_by(|(one, _), (other, _)| one == other);
+            let of_main_connection = by_connection.find(|of_connection| sum(of_connection) > held / 2);
+            let main_connection = of_main_connection.map(|sessions| sessions[0].0.connection);
+            let (source, _) = of_client[0];
+            greedy.push(Client { number: source.client, main_connection });
+        }
+        Greedy(greedy)
     }
 
-    /// Ranks a source: 0 for the main connection of a greedy client, 1 for its others, and 2 for the rest.
-    pub fn modesty(&self, source: Option<Source>) -> u8 {
-        let rank = |Source { client, connection }| {
-            let greedy = self.0.iter().find(|greedy| greedy.number == client)?;
-            Some(u8::from(greedy.main_connection != Some(connection)))
-        };
-        source.and_then(rank).unwrap_or(2)
+    /// Ranks a source: 0 for the main connection of a greedy client, 1 for its others, and 2 for the rest. The lowest
+    /// rank is evicted first.
+    pub fn eviction_rank(&self, source: Option<Source>) -> u8 {
+        let Some(Source { client, connection }) = source else { return 2 };
+        match self.0.iter().find(|greedy| greedy.number == client) {
+            Some(greedy) if greedy.main_connection == Some(connection) => 0,
+            Some(_) => 1,
+            None => 2,
+        }
     }
 }

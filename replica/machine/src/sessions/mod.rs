@@ -98,15 +98,16 @@ impl Sessions {
     }
 
     /// Returns true if opening would evict a session, although the client has not `seen` the blocks in which the recent
-    /// sessions were opened. Such an open may be a replay, and enough of those would evict a session before its first use.
+    /// sessions were opened. Such an open may be a replay, and enough of those would evict a session before its first
+    /// use.
     pub fn is_stale_open(&self, nonce: &[u8; 16], seen: Height) -> bool {
-        self.live.len() as u64 >= u64::from(self.sessions_max)
-            && !self.by_nonce.contains_key(nonce)
-            && self
-                .live
-                .keys()
-                .nth_back(self.newcomers_max().saturating_sub(1))
-                .is_some_and(|recent| seen < recent.height)
+        let is_full = self.live.len() as u64 >= u64::from(self.sessions_max);
+        if !is_full || self.by_nonce.contains_key(nonce) {
+            return false;
+        }
+        // Ids ascend with the log, so the recent sessions are the last ones.
+        let oldest_recent = self.live.keys().nth_back(self.newcomers_max().saturating_sub(1));
+        oldest_recent.is_some_and(|session| seen < session.height)
     }
 
     /// Returns the nonce with which a live session was opened.
@@ -116,10 +117,12 @@ impl Sessions {
 
     /// Closes a session. Closing one that has already ended succeeds too.
     pub fn close(&mut self, at: Position, session: SessionId) -> Outcome {
-        match self.remove(session) {
-            true => Outcome::SessionClosed,
-            false if session <= at.session() => Outcome::SessionClosed,
-            false => Outcome::Invalid { reason: Invalid::UnknownSession },
+        let was_live = self.remove(session);
+        let may_have_existed = session <= at.session();
+        if was_live || may_have_existed {
+            Outcome::SessionClosed
+        } else {
+            Outcome::Invalid { reason: Invalid::UnknownSession }
         }
     }
 
@@ -141,6 +144,7 @@ impl Sessions {
         if let Err(refusal) = live.check(sequence, acknowledged) {
             return Verdict::Decided(refusal);
         }
+
         live.last_use = Some(at);
         inject!(planted!("retry-executed"), return_if_some(planted::execute_again(live, sequence, batch_index)));
         let verdict = match live.answer(sequence) {
@@ -187,11 +191,13 @@ impl Sessions {
         // The requests of a busy client are adjacent, so look up its session once for each run.
         for run in executed.chunk_by(|(one, _), (other, _)| one == other) {
             let replies = replies.by_ref().take(run.len());
-            let Some(live) = self.live.get_mut(&run[0].0).map(Arc::make_mut) else {
+            let (session, _) = &run[0];
+            let Some(live) = self.live.get_mut(session).map(Arc::make_mut) else {
+                // Skip the replies of the closed session, so that the next run gets its own.
                 replies.for_each(drop);
                 continue;
             };
-            for ((session, sequence), reply) in run.iter().zip(replies) {
+            for ((_, sequence), reply) in run.iter().zip(replies) {
                 let Some(answer) = live.answer_mut(*sequence) else { continue };
                 assert!(matches!(answer, Answer::Running(_)), "{session}/{sequence} is answered twice");
                 *answer = Answer::of(reply);
@@ -211,24 +217,31 @@ impl Sessions {
     /// In both cases, the sessions of a source that holds more than half of the table go first. `table_bytes` is a
     /// further limit on the cached replies.
     pub fn evict(&mut self, table_bytes: u64) -> Vec<SessionId> {
-        let (mut victims, reply_bytes_max) = (Vec::new(), self.reply_bytes_max.min(table_bytes));
+        let mut victims = Vec::new();
+        let reply_bytes_max = self.reply_bytes_max.min(table_bytes);
         if !self.too_many() && self.reply_bytes <= reply_bytes_max {
             return victims;
         }
+
         // Sort the sessions only when a limit is exceeded. Maintaining an LRU order would slow down every request.
-        let (greedy, mut newcomers) = (self.greedy(reply_bytes_max), BinaryHeap::new());
+        // Both heaps yield the lowest rank first, and within a rank the oldest session or the oldest use.
+        let greedy = self.greedy(reply_bytes_max);
+        let mut newcomers = BinaryHeap::new();
         let mut used = BinaryHeap::with_capacity(self.live.len());
         for (session, live) in &self.live {
-            let modesty = greedy.modesty(live.source);
+            let rank = greedy.eviction_rank(live.source);
             match live.last_use {
-                None => newcomers.push(Reverse((modesty, *session))),
-                Some(last_use) => used.push(Reverse(((modesty, last_use), *session))),
+                None => newcomers.push(Reverse((rank, *session))),
+                Some(last_use) => used.push(Reverse(((rank, last_use), *session))),
             }
         }
+
         while self.too_many() {
-            let victim = match newcomers.len() > self.newcomers_max() || used.is_empty() {
-                true => newcomers.pop().map(|Reverse((_, session))| session),
-                false => used.pop().map(|Reverse((_, session))| session),
+            let evicts_newcomer = newcomers.len() > self.newcomers_max() || used.is_empty();
+            let victim = if evicts_newcomer {
+                newcomers.pop().map(|Reverse((_, session))| session)
+            } else {
+                used.pop().map(|Reverse((_, session))| session)
             };
             let victim = victim.expect("every live session is a newcomer or used");
             self.remove(victim);
@@ -245,9 +258,12 @@ impl Sessions {
     /// Returns the clients that hold more than half of the limit that is exceeded.
     fn greedy(&self, reply_bytes_max: u64) -> Greedy {
         let counts_sessions = self.too_many();
-        let holding = |live: &Arc<Session>| Some((live.source?, if counts_sessions { 1 } else { live.reply_bytes }));
         let limit = if counts_sessions { self.sessions_max.into() } else { reply_bytes_max };
-        Greedy::among(self.live.values().filter_map(holding).collect(), limit)
+        let holdings = self.live.values().filter_map(|live| {
+            let amount = if counts_sessions { 1 } else { live.reply_bytes };
+            Some((live.source?, amount))
+        });
+        Greedy::among(holdings.collect(), limit)
     }
 
     /// Evicts all sessions, and returns them in order.
@@ -259,8 +275,10 @@ impl Sessions {
 
     /// Returns the use of the limit that is closest to causing evictions.
     pub fn percent_used(&self, table_bytes: u64) -> u64 {
-        let of_count = self.live.len() as u64 * 100 / u64::from(self.sessions_max).max(1);
-        of_count.max(self.reply_bytes * 100 / self.reply_bytes_max.min(table_bytes).max(1))
+        let sessions_percent = self.live.len() as u64 * 100 / u64::from(self.sessions_max).max(1);
+        let reply_bytes_max = self.reply_bytes_max.min(table_bytes);
+        let replies_percent = self.reply_bytes * 100 / reply_bytes_max.max(1);
+        sessions_percent.max(replies_percent)
     }
 
     fn too_many(&self) -> bool {
@@ -315,8 +333,5 @@ impl Sessions {
 /// Returns the outcome for a session that is not in the table. An id at or before this position may have existed, and a
 /// later one cannot have.
 fn missing_session(at: Position, session: SessionId) -> Outcome {
-    match session <= at.session() {
-        true => Outcome::Evicted,
-        false => Outcome::Invalid { reason: Invalid::UnknownSession },
-    }
+    if session <= at.session() { Outcome::Evicted } else { Outcome::Invalid { reason: Invalid::UnknownSession } }
 }

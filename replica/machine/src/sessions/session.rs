@@ -11,6 +11,18 @@ use smallvec::SmallVec;
 use super::{Position, Verdict};
 
 /// The state of one session. It holds at most [`SESSION_WINDOW`] answers.
+///
+/// For example, a session has `acknowledged` = 2 and three answers, so [`Session::last`] is 5:
+///
+/// ```text
+/// sequence number   entry in `answers`   a request with that number
+/// 1, 2              dropped              is rejected as already acknowledged
+/// 3                 Replied              gets the cached reply
+/// 4                 Cancelled            gets the outcome `Cancelled`
+/// 5                 Running(0)           gets the reply of the first work in this block
+/// 6                 none                 is executed
+/// 7                 none                 is rejected, because it leaves a gap
+/// ```
 #[derive(Clone, Debug)]
 pub(crate) struct Session {
     pub nonce: [u8; 16],
@@ -26,6 +38,7 @@ pub(crate) struct Session {
     pub reply_bytes: u64,
 }
 
+/// What has become of the request with one sequence number.
 #[derive(Clone, Debug)]
 pub(crate) enum Answer {
     /// The request is being executed in the current block, at this batch index.
