@@ -31,37 +31,46 @@ pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fres
     if let Some(refusal) = volumes::deleting_claims(observed) {
         return Decision::Refuse(refusal);
     }
+
     // A faulty replica must not block the adoption of a Byzantine service whose quorum has responded.
-    let has_quorum = observed.byzantine.iter().flat_map(|facts| &facts.members).any(|members| members.settled);
+    let certified_members = observed.byzantine.as_ref().and_then(|facts| facts.members.as_ref());
+    let has_quorum = certified_members.is_some_and(|members| members.settled);
     // Before bootstrap, a pod that reports no service can be restarted at any time.
-    let idle = |ordinal: &usize| {
+    let is_idle = |ordinal: &usize| {
         let pod = &observed.pods[ordinal];
-        !pod.terminating && pod.replica.as_ref().is_none_or(|replica| replica.service.is_none())
+        let reports_service = pod.replica.as_ref().is_some_and(|replica| replica.service.is_some());
+        !pod.terminating && !reports_service
     };
-    if let Some(ordinal) = observed.outdated().into_iter().find(|it| idle(it) && !has_quorum) {
+    if !has_quorum && let Some(ordinal) = observed.outdated().into_iter().find(is_idle) {
         return Decision::delete_pod(observed, ordinal, OUTDATED);
     }
-    if let Some(refusal) =
-        volumes::cloned(observed).or_else(|| sites::disagreement(service, observed).map(Refusal::Sites))
-    {
+
+    if let Some(refusal) = volumes::cloned(observed) {
         return Decision::Refuse(refusal);
     }
-    if service.is_sovereign() {
-        return take_agreed(service);
+    if let Some(problem) = sites::disagreement(service, observed) {
+        return Decision::Refuse(Refusal::Sites(problem));
     }
+    if service.is_byzantine_site() {
+        return record_agreed_genesis(service);
+    }
+
     let retained: BTreeMap<usize, &Replica> =
         observed.replicas().filter(|(_, replica)| replica.service.is_some()).collect();
     let wanted = service_to_adopt(service, observed);
     if wanted.is_none() && !retained.is_empty() {
-        return Decision::Refuse(Refusal::VolumesFromAnotherService {
-            found: retained.iter().filter_map(|(ordinal, replica)| Some((*ordinal, replica.service?))).collect(),
-        });
+        let found = retained.iter().filter_map(|(ordinal, replica)| Some((*ordinal, replica.service?))).collect();
+        return Decision::Refuse(Refusal::VolumesFromAnotherService { found });
     }
-    let unresponsive = not_ready(service, observed, |ordinal| observed.replica(ordinal).is_some());
-    if let Some(refusal) = wanted.and_then(|wanted| identity::missing_key(service, observed, wanted)) {
+    if let Some(wanted) = wanted
+        && let Some(refusal) = identity::missing_key(service, observed, wanted)
+    {
         return Decision::Refuse(refusal);
     }
+
+    let unresponsive = not_ready(service, observed, |ordinal| observed.replica(ordinal).is_some());
     if !unresponsive.is_empty() && !has_quorum {
+        // A pod with a stranded volume would never respond, so such a volume is tracked and replaced even now.
         let wait = Decision::Wait(Wait::Starting(unresponsive));
         let outages = volumes::outages(service, observed);
         if !outages.is_empty() {
@@ -69,34 +78,41 @@ pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fres
         }
         return volumes::replace_before_bootstrap(service, observed, history).unwrap_or(wait);
     }
+
     match wanted {
         Some(wanted) => adopt(service, observed, &retained, wanted),
-        None => {
-            if let Some(wait) = sites::before_founding(service, observed) {
-                return Decision::Wait(wait);
-            }
-            // A site may have an even number of replicas. The last one then joins like those of the other sites.
-            let size = service.fault_model.sizes().iter().copied().filter(|size| *size <= service.replicas).max();
-            let first = observed.replicas().filter(|(ordinal, _)| Some(*ordinal) < size);
-            let voters = first.map(|(_, replica)| replica.id).collect();
-            let genesis = Genesis {
-                service: fresh,
-                fault_model: service.fault_model,
-                voters,
-                machine: service.machine.clone(),
-                sessions_max: Genesis::SESSIONS_MAX,
-                reply_bytes_max: Genesis::REPLY_BYTES_MAX,
-                snapshot_bytes: service.snapshot_bytes,
-            };
-            identity::new_service(service, observed, genesis)
-        }
+        None => found_service(service, observed, fresh),
     }
 }
 
-/// Records the genesis in the spec of a Byzantine site. It would not believe one from a replica.
-fn take_agreed(service: &Service) -> Decision {
+/// Founds a new service, whose initial voters are the replicas in the first pods.
+fn found_service(service: &Service, observed: &Observed, fresh: ServiceId) -> Decision {
+    if let Some(wait) = sites::before_founding(service, observed) {
+        return Decision::Wait(wait);
+    }
+
+    // A site may have an even number of replicas. The last one then joins like those of the other sites.
+    let valid_sizes = service.fault_model.sizes().iter().copied();
+    let size = valid_sizes.filter(|size| *size <= service.replicas).max().unwrap_or(0);
+    let voters = observed.replicas().filter(|(ordinal, _)| *ordinal < size).map(|(_, replica)| replica.id).collect();
+    let genesis = Genesis {
+        service: fresh,
+        fault_model: service.fault_model,
+        voters,
+        machine: service.machine.clone(),
+        sessions_max: Genesis::SESSIONS_MAX,
+        reply_bytes_max: Genesis::REPLY_BYTES_MAX,
+        snapshot_bytes: service.snapshot_bytes,
+    };
+    identity::new_service(service, observed, genesis)
+}
+
+/// Records the genesis that the spec of a Byzantine site holds. Such a site would not believe one from a replica.
+fn record_agreed_genesis(service: &Service) -> Decision {
     match service.site.as_ref().and_then(|site| site.genesis.clone()) {
-        Some(genesis) if fits(service, &genesis) => Decision::Act(Action::RecordGenesis { genesis, adopted: true }),
+        Some(genesis) if matches_spec(service, &genesis) => {
+            Decision::Act(Action::RecordGenesis { genesis, adopted: true })
+        }
         Some(genesis) => Decision::Refuse(Refusal::AdoptsDifferent { genesis }),
         None => Decision::Wait(Wait::Sites(
             "waiting for spec.site.genesis; `lockstep council found` makes it from the replicaIds in each site's status"
@@ -105,9 +121,10 @@ fn take_agreed(service: &Service) -> Decision {
     }
 }
 
-fn fits(service: &Service, genesis: &Genesis) -> bool {
-    (genesis.fault_model, &genesis.machine, genesis.snapshot_bytes)
-        == (service.fault_model, &service.machine, service.snapshot_bytes)
+fn matches_spec(service: &Service, genesis: &Genesis) -> bool {
+    genesis.fault_model == service.fault_model
+        && genesis.machine == service.machine
+        && genesis.snapshot_bytes == service.snapshot_bytes
 }
 
 /// Adopts the retained volumes if they hold a quorum of the service `wanted` and no other service.
@@ -120,37 +137,50 @@ fn adopt(service: &Service, observed: &Observed, retained: &BTreeMap<usize, &Rep
     if !others.is_empty() {
         return Decision::Refuse(Refusal::AdoptsAnother { wanted, found: others });
     }
-    let known =
-        || retained.values().copied().chain(observed.sites.replicas.values()).filter_map(|it| it.genesis.as_ref());
-    let genesis: BTreeSet<Vec<u8>> = known().map(Genesis::encode).collect();
-    let first = known().next().cloned();
-    if first.is_none() && service.site.is_some() {
-        return Decision::Wait(Wait::Sites(format!("waiting for a replica of service {wanted} at any site")));
-    }
-    let Some(genesis) = first.filter(|found| genesis.len() == 1 && found.service == wanted) else {
+
+    // The local and the remote replicas must all have the same genesis.
+    let replicas = retained.values().copied().chain(observed.sites.replicas.values());
+    let reported: Vec<&Genesis> = replicas.filter_map(|replica| replica.genesis.as_ref()).collect();
+    let Some(genesis) = reported.first().copied().cloned() else {
+        if service.site.is_some() {
+            return Decision::Wait(Wait::Sites(format!("waiting for a replica of service {wanted} at any site")));
+        }
         return Decision::Refuse(Refusal::AdoptsNothing { wanted });
     };
-    if !fits(service, &genesis) {
+    let distinct: BTreeSet<Vec<u8>> = reported.into_iter().map(Genesis::encode).collect();
+    if distinct.len() > 1 || genesis.service != wanted {
+        return Decision::Refuse(Refusal::AdoptsNothing { wanted });
+    }
+    if !matches_spec(service, &genesis) {
         return Decision::Refuse(Refusal::AdoptsDifferent { genesis });
     }
+
     // The quorum of a site's service is elsewhere.
     if service.site.is_some() {
-        let wait = sites::before_joining(observed, wanted).filter(|_| retained.is_empty());
-        return wait.map_or(Decision::Act(Action::RecordGenesis { genesis, adopted: true }), Decision::Wait);
+        if retained.is_empty()
+            && let Some(wait) = sites::before_joining(observed, wanted)
+        {
+            return Decision::Wait(wait);
+        }
+        return Decision::Act(Action::RecordGenesis { genesis, adopted: true });
     }
+
     // The genesis lists only the initial voters. The current ones are known once the replicas have loaded their logs.
     let loading = retained.iter().filter(|(_, replica)| replica.is_loading());
     let loading: Vec<_> = loading.map(|(ordinal, _)| (*ordinal, why_not_ready(service, observed, *ordinal))).collect();
     if !loading.is_empty() {
         return Decision::Wait(Wait::Starting(loading));
     }
-    let known = retained.values().filter_map(|replica| replica.members.as_ref());
-    let known = known.max_by_key(|members| members.configuration.epoch());
-    let members = known.map_or_else(|| genesis.configuration(), |members| members.configuration.clone());
-    let votes = |id: ReplicaId| members.voters().values().any(|voter| *voter == id);
-    let present = retained.values().filter(|replica| votes(replica.id)).count();
-    if present < members.quorum() {
-        return Decision::Refuse(Refusal::AdoptsTooFew { wanted, present, quorum: members.quorum() });
+    let memberships = retained.values().filter_map(|replica| replica.members.as_ref());
+    let configuration = match memberships.max_by_key(|members| members.configuration.epoch()) {
+        Some(newest) => newest.configuration.clone(),
+        None => genesis.configuration(),
+    };
+    let is_voter = |id: ReplicaId| configuration.voters().values().any(|voter| *voter == id);
+    let present = retained.values().filter(|replica| is_voter(replica.id)).count();
+    let quorum = configuration.quorum();
+    if present < quorum {
+        return Decision::Refuse(Refusal::AdoptsTooFew { wanted, present, quorum });
     }
     Decision::Act(Action::RecordGenesis { genesis, adopted: true })
 }

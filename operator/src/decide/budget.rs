@@ -1,6 +1,6 @@
 //! Computes `minAvailable` for the service's PodDisruptionBudget.
 
-use lockstep_types::{Configuration, FaultModel, Genesis, ReplicaId};
+use lockstep_types::{Configuration, FaultModel, Genesis};
 
 use super::ownership::is_inherited;
 use super::placement::blocker;
@@ -20,23 +20,32 @@ use crate::model::validate::Service;
 ///
 /// A copy of a replica's pod has all its labels, so no selector excludes it. Each such pod raises the value by one.
 pub fn min_available(service: &Service, observed: &Observed) -> usize {
-    let copies = observed.lookalikes.values().filter(|counted| **counted).count();
+    let copies = observed.lookalikes.values().filter(|is_counted| **is_counted).count();
     let with_copies = |replicas: usize| if replicas == 0 { 0 } else { replicas + copies };
+
     let Some(genesis) = &service.recorded else {
-        let before = observed.budget.filter(|_| is_inherited(service, observed)).unwrap_or(0);
-        return with_copies(least(service.fault_model, service.replicas)).max(before);
+        let for_spec = with_copies(least(service.fault_model, service.replicas));
+        // An inherited StatefulSet may run more voters than the spec asks for.
+        return match observed.budget {
+            Some(current) if is_inherited(service, observed) => for_spec.max(current),
+            Some(_) | None => for_spec,
+        };
     };
+
     let configuration = observed.members(genesis).configuration;
-    let wanted = if observed.members_are_known(genesis) || service.status.members.is_empty() {
-        needed(genesis, configuration.voters().len(), may_vote(service, observed, &configuration))
+    let at_all_sites = if observed.members_are_known(genesis) || service.status.members.is_empty() {
+        needed(genesis, configuration.voters().len(), may_promote(service, observed, &configuration))
     } else {
         // No replica reports a membership now, so use the last one in the status.
         let standbys = service.status.members.iter().filter(|member| member.standby).count();
-        needed(genesis, service.status.members.len() - standbys, standbys > 0)
+        let voters = service.status.members.len() - standbys;
+        needed(genesis, voters, standbys > 0)
     };
-    let wanted = with_copies(wanted.saturating_sub(observed.ready(genesis) - observed.ready_here(genesis)));
+    let ready_elsewhere = observed.ready(genesis) - observed.ready_here(genesis);
+    let wanted = with_copies(at_all_sites.saturating_sub(ready_elsewhere));
+
     match observed.budget {
-        Some(before) if blocker(genesis, observed).is_some() => wanted.max(before),
+        Some(current) if blocker(genesis, observed).is_some() => wanted.max(current),
         Some(_) | None => wanted,
     }
 }
@@ -47,24 +56,30 @@ pub fn least(fault_model: FaultModel, voters: usize) -> usize {
     if voters > 1 { fault_model.quorum(voters) } else { 0 }
 }
 
-fn needed(genesis: &Genesis, voters: usize, promotion: bool) -> usize {
-    if promotion { genesis.fault_model.quorum(voters) + 1 } else { least(genesis.fault_model, voters) }
+/// Returns the number of replicas that must stay ready at all sites together.
+fn needed(genesis: &Genesis, voters: usize, may_promote: bool) -> usize {
+    if may_promote { genesis.fault_model.quorum(voters) + 1 } else { least(genesis.fault_model, voters) }
 }
 
 /// Returns true if a standby may be promoted before the next reconcile, because it has caught up or does not respond. A
 /// single voter promotes no standby until it has two. A Byzantine standby could change its report in every reconcile,
 /// and with it the budget, so it always counts. Sites may keep their standbys for long, until their sum is valid.
-fn may_vote(service: &Service, observed: &Observed, configuration: &Configuration) -> bool {
+fn may_promote(service: &Service, observed: &Observed, configuration: &Configuration) -> bool {
     if service.site.as_ref().is_some_and(|site| sites::target(service, site, observed).is_err()) {
         return false;
     }
     let standbys = configuration.standbys();
-    let alone = configuration.voters().len() == 1 && service.replicas > 1 && standbys.len() < 2;
-    let behind = |id: &ReplicaId| {
-        observed.place_of(*id).and_then(|ordinal| observed.replica(ordinal)).is_some_and(|standby| !standby.caught_up)
-    };
-    // The site of a silent standby may be permanently lost.
-    let mut promotable =
-        standbys.values().filter(|id| observed.place_of(**id).is_some() || observed.manages(service, **id));
-    !alone && promotable.any(|id| observed.byzantine.is_some() || !behind(id))
+    let awaits_second_standby = configuration.voters().len() == 1 && service.replicas > 1 && standbys.len() < 2;
+    if awaits_second_standby {
+        return false;
+    }
+
+    standbys.values().any(|id| match observed.place_of(*id) {
+        Some(place) => {
+            let is_behind = observed.replica(place).is_some_and(|standby| !standby.caught_up);
+            observed.byzantine.is_some() || !is_behind
+        }
+        // The site of a silent standby may be permanently lost, so only one of our own counts.
+        None => observed.manages(service, *id),
+    })
 }

@@ -47,8 +47,9 @@ impl Decision {
     /// Returns the decision as it appears to users. A blocked or rejected replacement is retried in every reconcile but
     /// appears as a wait, and an update of outage annotations does not appear at all.
     pub fn visible(&self, history: &History) -> Decision {
-        if let (Decision::Act(Action::ReplacePod { ordinal, uid, .. }), Some((pod, why))) = (self, &history.rejection)
-            && uid == pod
+        if let Decision::Act(Action::ReplacePod { ordinal, uid, .. }) = self
+            && let Some((rejected_uid, why)) = &history.rejection
+            && uid == rejected_uid
         {
             return Decision::Wait(Wait::ReplacementRejected(*ordinal, why.clone()));
         }
@@ -397,7 +398,8 @@ impl Action {
             }
             Action::HandOver { leader, to, plan, .. } => {
                 let aim = if plan.is_some() { "remove it from the service" } else { "replace its pod" };
-                let (leader, to) = (service.pod_name(*leader), service.pod_name(*to));
+                let leader = service.pod_name(*leader);
+                let to = service.pod_name(*to);
                 format!("transferred leadership from {leader} to {to}, in order to {aim}")
             }
             Action::ChangeMembers { change: Change::AddStandby { replica }, plan, .. } => {

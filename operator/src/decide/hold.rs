@@ -40,7 +40,10 @@ impl Hold {
             Decision::Wait(Wait::Turn(_)) => self.prevents_restarts,
             Decision::Wait(_) | Decision::Refuse(_) => false,
         };
-        is_held.then(|| match self.cause.clone() {
+        if !is_held {
+            return None;
+        }
+        Some(match self.cause.clone() {
             Block::Former(name) => Decision::Wait(Wait::FormerObject { kind: Kind::Secret, name, overdue: false }),
             Block::Problem(problem) => Decision::Refuse(Refusal::Tls(problem)),
             Block::Untried(obstacle) => Decision::Wait(Wait::Trial(obstacle)),

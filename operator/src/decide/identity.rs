@@ -16,20 +16,26 @@ use crate::model::validate::Service;
 /// Stores the recorded genesis beside the admin key, and makes the Secret follow `spec.storage.onDelete`.
 /// A site creates its key whenever it has none, because the council can authorize any.
 pub fn store(service: &Service, observed: &Observed) -> Option<Decision> {
-    if service.is_sovereign() && observed.admin_key == AdminKey::Missing {
+    if service.is_byzantine_site() && observed.admin_key == AdminKey::Missing {
         return Some(Decision::Act(Action::CreateAdminKey));
     }
     let (AdminKey::Present(secret), Some(genesis)) = (&observed.admin_key, &service.recorded) else { return None };
-    let is_stored = secret.genesis.as_ref() == Some(genesis) && secret.is_owned != service.keep_volumes;
-    let store = || Decision::Act(Action::StoreAdminKey { genesis: genesis.clone() });
-    (!is_stored && secret.signs_for(genesis)).then(store)
+    // The resource owns the Secret exactly if the volumes are deleted with the resource.
+    let has_right_owner = secret.is_owned != service.keep_volumes;
+    let is_up_to_date = secret.genesis.as_ref() == Some(genesis) && has_right_owner;
+    if is_up_to_date || !secret.signs_for(genesis) {
+        return None;
+    }
+    Some(Decision::Act(Action::StoreAdminKey { genesis: genesis.clone() }))
 }
 
 /// Records the identity of each new replica on its claim. No other action may use an identity before that.
 pub fn record(observed: &Observed) -> Option<Decision> {
+    // Only a Byzantine service records identities.
     observed.byzantine.as_ref()?;
-    let is_new = |ordinal| observed.claims.get(&ordinal).is_some_and(|it| it.replica.is_none() && !it.terminating);
-    let new = observed.replicas().filter(|(ordinal, _)| is_new(*ordinal));
+    let lacks_identity =
+        |ordinal| observed.claims.get(&ordinal).is_some_and(|claim| claim.replica.is_none() && !claim.terminating);
+    let new = observed.replicas().filter(|(ordinal, _)| lacks_identity(*ordinal));
     let claims: Vec<_> = new.map(|(ordinal, replica)| (ordinal, replica.id)).collect();
     (!claims.is_empty()).then_some(Decision::Act(Action::RecordIdentities { claims }))
 }
@@ -37,8 +43,10 @@ pub fn record(observed: &Observed) -> Option<Decision> {
 /// Returns the next step towards recording `genesis` for a new service. A Byzantine one needs its admin key first.
 pub fn new_service(service: &Service, observed: &Observed, genesis: Genesis) -> Decision {
     let record = |genesis| Decision::Act(Action::RecordGenesis { genesis, adopted: false });
+    if service.fault_model != FaultModel::Byzantine {
+        return record(genesis);
+    }
     match &observed.admin_key {
-        _ if service.fault_model != FaultModel::Byzantine => record(genesis),
         AdminKey::Present(secret) => record(secret.seal(genesis)),
         AdminKey::Missing => Decision::Act(Action::CreateAdminKey),
         AdminKey::Malformed => Decision::Refuse(Refusal::AdminKeyMalformed),

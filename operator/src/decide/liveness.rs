@@ -18,20 +18,26 @@ pub fn unreachable_pods(service: &Service, observed: &Observed) -> BTreeSet<Stri
 
 /// Returns true if the pod of this ordinal is confirmed down.
 pub fn is_down(service: &Service, observed: &Observed, history: &History, ordinal: usize) -> bool {
-    let pod = observed.pods.get(&ordinal);
-    pod.is_some_and(|pod| pod.replica.is_none() && history.down_pods.contains(&pod.uid))
-        && !is_connected_to_leader(service, observed, ordinal)
+    let Some(pod) = observed.pods.get(&ordinal) else { return false };
+    pod.replica.is_none() && history.down_pods.contains(&pod.uid) && !is_connected_to_leader(service, observed, ordinal)
 }
 
 /// Returns true if the leader is connected to a member that did not respond to the operator and may run in this pod. In
 /// a Byzantine service, f+1 voters take the place of the leader.
 pub fn is_connected_to_leader(service: &Service, observed: &Observed, ordinal: usize) -> bool {
-    let leader = service.recorded.as_ref().and_then(|genesis| observed.leader(genesis));
-    let by_leader = leader.and_then(|leader| observed.replica(leader)).map(|leader| &leader.connected_peers);
-    let connected = observed.byzantine.as_ref().map(|facts| &facts.connected).or(by_leader);
-    let elsewhere = |id| {
-        let pod = observed.last_pod_name(service, id);
-        observed.place_of(id).is_some() || pod.is_some_and(|pod| pod != service.pod_name(ordinal))
+    let connected = match &observed.byzantine {
+        Some(facts) => &facts.connected,
+        None => {
+            let leader = service.recorded.as_ref().and_then(|genesis| observed.leader(genesis));
+            let Some(leader) = leader.and_then(|place| observed.replica(place)) else { return false };
+            &leader.connected_peers
+        }
     };
-    connected.into_iter().flatten().any(|id| !elsewhere(*id))
+
+    let mut unresponsive = connected.iter().filter(|id| observed.place_of(**id).is_none());
+    unresponsive.any(|id| match observed.last_pod_name(service, *id) {
+        Some(pod) => pod == service.pod_name(ordinal),
+        // A member whose pod is unknown may run in any pod.
+        None => true,
+    })
 }

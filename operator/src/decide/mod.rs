@@ -46,6 +46,8 @@
 //! - No step needs the leader's cooperation, so the leader is restarted or removed without a transfer.
 //!
 //! At one of several [`sites`], the steps concern the local pods and members, and the quorums count all of them.
+//!
+//! A debug build checks each action against those [`invariants`] that one decision and its inputs can show.
 
 mod bootstrap;
 mod budget;
@@ -53,6 +55,7 @@ mod change;
 mod decision;
 pub mod hold;
 mod identity;
+mod invariants;
 mod liveness;
 mod members;
 mod ownership;
@@ -103,7 +106,7 @@ pub fn decide(
     hold: Option<&Hold>,
     fresh: ServiceId,
 ) -> Decision {
-    let next = match decide_objects(service, desired, observed, history) {
+    let mut decision = match decide_objects(service, desired, observed, history) {
         // Retries of a rejected client Service take turns with the actions on pods.
         Some(retry) if history.client_service_failed && applies_only_client_service(service, &retry) => {
             match decide_pods(service, observed, history, fresh) {
@@ -114,8 +117,18 @@ pub fn decide(
         Some(decision) => with_claim_maintenance(service, observed, history, decision),
         None => decide_pods(service, observed, history, fresh),
     };
-    let held = hold.and_then(|hold| hold.instead_of(&next, observed));
-    held.map_or(next, |held| with_claim_maintenance(service, observed, history, held))
+    if let Some(hold) = hold
+        && let Some(held) = hold.instead_of(&decision, observed)
+    {
+        decision = with_claim_maintenance(service, observed, history, held);
+    }
+
+    if cfg!(debug_assertions)
+        && let Decision::Act(action) = &decision
+    {
+        invariants::check(service, observed, history, hold, action);
+    }
+    decision
 }
 
 fn applies_only_client_service(service: &Service, decision: &Decision) -> bool {
@@ -133,11 +146,18 @@ pub fn is_current(service: &Service, observed: &Observed) -> bool {
 /// Returns true if a voter is ready with the template of the `desired` StatefulSet. To replace settings that have
 /// worked, it must have stayed ready for as long as a rollout demands.
 pub fn has_run(service: &Service, desired: &[Object], observed: &Observed) -> bool {
-    let [wanted, found] = [desired.iter().find_map(Object::as_stateful_set), observed.stateful_set()]
-        .map(|set| annotation(&set?.metadata, HASH));
-    let Some(genesis) = service.recorded.as_ref().filter(|_| wanted == found) else { return false };
-    let is_proof = |ordinal: usize| observed.pods[&ordinal].stable || !proven::has_pod_settings(service);
-    observed.current().into_iter().any(|ordinal| observed.is_ready(ordinal, genesis) && is_proof(ordinal))
+    let Some(genesis) = &service.recorded else { return false };
+
+    // A pod's revision refers to the StatefulSet in the cluster, which may not be the desired one yet.
+    let desired_set = desired.iter().find_map(Object::as_stateful_set);
+    let desired_hash = desired_set.and_then(|set| annotation(&set.metadata, HASH));
+    let applied_hash = observed.stateful_set().and_then(|set| annotation(&set.metadata, HASH));
+    if desired_hash != applied_hash {
+        return false;
+    }
+
+    let has_run_long_enough = |ordinal: usize| observed.pods[&ordinal].stable || !proven::has_pod_settings(service);
+    observed.current().into_iter().any(|ordinal| observed.is_ready(ordinal, genesis) && has_run_long_enough(ordinal))
 }
 
 /// Returns true if the pods have the current template and all voters are ready.
@@ -161,46 +181,63 @@ fn decide_objects(service: &Service, desired: &[Object], observed: &Observed, hi
     if let Some(decision) = storage::reset(service, observed) {
         return Some(decision);
     }
-    let drifted: Vec<_> = desired
-        .iter()
-        .filter_map(|wanted| {
-            let key = wanted.key();
-            let path = match observed.objects.get(&key) {
-                None => "missing".to_owned(),
-                Some(found) => drift::difference(wanted, found, history.unchanged_objects.contains(&key))?,
-            };
-            Some((key, path))
-        })
-        .collect();
-    (!drifted.is_empty()).then_some(Decision::Act(Action::Apply(drifted)))
+
+    let mut drifted = Vec::new();
+    for wanted in desired {
+        let key = wanted.key();
+        let differing_path = match observed.objects.get(&key) {
+            None => Some("missing".to_owned()),
+            Some(found) => drift::difference(wanted, found, history.unchanged_objects.contains(&key)),
+        };
+        if let Some(path) = differing_path {
+            drifted.push((key, path));
+        }
+    }
+    if drifted.is_empty() {
+        return None;
+    }
+    Some(Decision::Act(Action::Apply(drifted)))
 }
 
 /// Decides the next step once the objects are up to date.
 fn decide_pods(service: &Service, observed: &Observed, history: &History, fresh: ServiceId) -> Decision {
-    let decision = identity::store(service, observed)
-        .or_else(|| foreign_pods(service, observed))
-        .or_else(|| service.is_stopped().then(|| stop::next(observed)))
-        .or_else(|| sites::has_left(service, observed).then_some(Decision::Wait(Wait::Left)))
-        .or_else(|| identity::record(observed))
-        .or_else(|| {
-            let stuck = rollout::stuck(service, observed)?;
-            Some(confirm_down(service, observed, history, stuck, Wait::Rolling))
-        })
-        .or_else(|| match &service.recorded {
-            None => {
-                let decision = bootstrap::bootstrap(service, observed, history, fresh);
-                Some(confirm_down(service, observed, history, decision, Wait::Starting))
-            }
-            Some(genesis) => decide_bootstrapped(service, genesis, observed, history),
-        })
-        .unwrap_or(Decision::Converged);
+    let decision = next_pod_step(service, observed, history, fresh);
     with_claim_maintenance(service, observed, history, decision)
+}
+
+/// Returns the first step that applies to the pods, volumes and members.
+fn next_pod_step(service: &Service, observed: &Observed, history: &History, fresh: ServiceId) -> Decision {
+    if let Some(decision) = identity::store(service, observed) {
+        return decision;
+    }
+    if let Some(decision) = foreign_pods(service, observed) {
+        return decision;
+    }
+    if service.is_stopped() {
+        return stop::next(observed);
+    }
+    if sites::has_left(service, observed) {
+        return Decision::Wait(Wait::Left);
+    }
+    if let Some(decision) = identity::record(observed) {
+        return decision;
+    }
+    if let Some(decision) = rollout::stuck(service, observed) {
+        return confirm_down(service, observed, history, decision, Wait::Rolling);
+    }
+
+    let Some(genesis) = &service.recorded else {
+        let decision = bootstrap::bootstrap(service, observed, history, fresh);
+        return confirm_down(service, observed, history, decision, Wait::Starting);
+    };
+    decide_bootstrapped(service, genesis, observed, history).unwrap_or(Decision::Converged)
 }
 
 /// Waits or refuses while a pod with a replica's name has another owner.
 fn foreign_pods(service: &Service, observed: &Observed) -> Option<Decision> {
     observed.foreign_pods.iter().find_map(|(ordinal, owner)| {
-        let (kind, name) = (Kind::Pod, service.pod_name(*ordinal));
+        let kind = Kind::Pod;
+        let name = service.pod_name(*ordinal);
         match owner {
             Owner::Set => None,
             Owner::FormerSet { overdue } => Some(Decision::Wait(Wait::FormerObject { kind, name, overdue: *overdue })),
@@ -219,35 +256,46 @@ fn decide_bootstrapped(
     history: &History,
 ) -> Option<Decision> {
     // After a restore, `spec.serviceId` names a predecessor.
-    if let Some(wanted) = service.adopt.filter(|wanted| *wanted != genesis.service && service.restore.is_none()) {
+    if let Some(wanted) = service.adopt
+        && wanted != genesis.service
+        && service.restore.is_none()
+    {
         return Some(Decision::Refuse(Refusal::IsAnother { wanted, recorded: genesis.service }));
     }
-    let members = observed.members(genesis);
+
+    // Only the initial voters that are still members get the genesis this way. A later member gets it when it joins.
+    let configuration = observed.members(genesis).configuration;
     let targets: Vec<usize> = observed
         .replicas()
         .filter(|(_, replica)| replica.service.is_none() && genesis.voters.contains(&replica.id))
-        .filter(|(_, replica)| members.configuration.slot_of(replica.id).is_some())
+        .filter(|(_, replica)| configuration.slot_of(replica.id).is_some())
         .map(|(ordinal, _)| ordinal)
         .collect();
     if !targets.is_empty() {
         return Some(Decision::Act(Action::SendGenesis { genesis: genesis.clone(), targets }));
     }
+
     if let Some(refusal) = volumes::cloned(observed).or_else(|| foreign_replicas(service, genesis, observed)) {
         return Some(Decision::Refuse(refusal));
     }
-    let marks = (Some(genesis.service), restore::mark(service));
-    let marked = |ordinal: &usize| {
-        observed.claims.get(ordinal).is_none_or(|it| it.terminating || (it.service, it.restore.clone()) == marks)
+
+    let restore_mark = restore::mark(service);
+    let needs_marks = |ordinal: usize| {
+        let Some(claim) = observed.claims.get(&ordinal) else { return false };
+        let has_marks = claim.service == Some(genesis.service) && claim.restore == restore_mark;
+        !claim.terminating && !has_marks
     };
     let unmarked: Vec<usize> = observed
         .replicas()
-        .filter(|(ordinal, replica)| replica.service == Some(genesis.service) && !marked(ordinal))
-        .filter(|(_, replica)| members.configuration.slot_of(replica.id).is_some())
+        .filter(|(ordinal, replica)| replica.service == Some(genesis.service) && needs_marks(*ordinal))
+        .filter(|(_, replica)| configuration.slot_of(replica.id).is_some())
         .map(|(ordinal, _)| ordinal)
         .collect();
     if !unmarked.is_empty() {
         return Some(Decision::Act(Action::MarkVolumes { service: genesis.service, claims: unmarked }));
     }
+
+    // Outages are recorded first, but the status keeps describing the decision that they postpone.
     let next = converge_or_refuse(service, genesis, observed, history);
     let outages = volumes::outages(service, observed);
     if !outages.is_empty() {
@@ -265,15 +313,15 @@ fn converge_or_refuse(
     observed: &Observed,
     history: &History,
 ) -> Option<Decision> {
-    let no_key = identity::missing_key(service, observed, genesis.service);
+    let missing_key = identity::missing_key(service, observed, genesis.service);
     match converge(service, genesis, observed, history) {
-        Some(Decision::Act(Action::ChangeMembers { .. } | Action::ReplaceVolume { .. })) if no_key.is_some() => {
-            no_key.map(Decision::Refuse)
+        Some(Decision::Act(Action::ChangeMembers { .. } | Action::ReplaceVolume { .. })) if missing_key.is_some() => {
+            missing_key.map(Decision::Refuse)
         }
         // The remedy for a retired replica deletes its volume, which a recovery may need.
         next @ Some(Decision::Act(_) | Decision::Refuse(Refusal::ReplicaLost { .. })) => next,
         next => {
-            let refusal = no_key.or_else(|| retired_replicas(observed)).or_else(|| identity::strangers(observed));
+            let refusal = missing_key.or_else(|| retired_replicas(observed)).or_else(|| identity::strangers(observed));
             refusal.map(Decision::Refuse).or(next)
         }
     }
@@ -310,22 +358,25 @@ fn converge(service: &Service, genesis: &Genesis, observed: &Observed, history: 
     if let Some(replace) = volumes::replace_unusable(service, genesis, observed, history) {
         return Some(replace);
     }
-    let changing = members::next(service, genesis, observed);
-    if let Some(Decision::Act(_) | Decision::Refuse(_)) = changing {
-        return changing;
+    let membership_step = members::next(service, genesis, observed);
+    if let Some(Decision::Act(_) | Decision::Refuse(_)) = membership_step {
+        return membership_step;
     }
     if let Some(delete) = volumes::delete_unused(service, genesis, observed) {
         return Some(delete);
     }
-    let rolling = volumes::deleting_claims(observed)
-        .map(Decision::Refuse)
-        .or_else(|| rollout::next(service, genesis, observed, history))
-        .map(|decision| confirm_down(service, observed, history, decision, Wait::Rolling));
+
+    // A claim that is being deleted lasts only as long as its pod, so it stops the rollout.
+    let rollout_step = match volumes::deleting_claims(observed) {
+        Some(refusal) => Some(Decision::Refuse(refusal)),
+        None => rollout::next(service, genesis, observed, history),
+    };
+    let rollout_step = rollout_step.map(|step| confirm_down(service, observed, history, step, Wait::Rolling));
     // While a membership change is waiting, only unhealthy pods are replaced.
-    if matches!(rolling, Some(Decision::Act(Action::ReplacePod { by: Removal::Deletion, .. }))) {
-        return rolling;
+    if matches!(rollout_step, Some(Decision::Act(Action::ReplacePod { by: Removal::Deletion, .. }))) {
+        return rollout_step;
     }
-    changing.or(rolling).or_else(|| remaining_wait(service, genesis, observed).map(Decision::Wait))
+    membership_step.or(rollout_step).or_else(|| remaining_wait(service, genesis, observed).map(Decision::Wait))
 }
 
 /// Returns the wait that keeps the service from being converged when the operator has nothing left to do.
@@ -336,13 +387,19 @@ fn remaining_wait(service: &Service, genesis: &Genesis, observed: &Observed) -> 
         let scaling_up = voters < service.replicas && observed.all_are_ready(genesis);
         return Some(if scaling_up { Wait::NewPods(voters, not_ready) } else { Wait::NotReady(not_ready) });
     }
-    let surplus: Vec<(usize, bool)> = (service.replicas..service.ordinals().end)
-        .filter(|ordinal| observed.size.is_some_and(|size| *ordinal < size) || observed.pods.contains_key(ordinal))
-        .map(|ordinal| (ordinal, observed.pods.get(&ordinal).is_some_and(readiness::is_stuck_terminating)))
-        .collect();
+
+    let mut surplus = Vec::new();
+    for ordinal in service.replicas..service.ordinals().end {
+        let pod = observed.pods.get(&ordinal);
+        let is_in_set = observed.size.is_some_and(|size| ordinal < size);
+        if is_in_set || pod.is_some() {
+            surplus.push((ordinal, pod.is_some_and(readiness::is_stuck_terminating)));
+        }
+    }
     if !surplus.is_empty() {
         return Some(Wait::SurplusPods(surplus));
     }
+
     let unused: Vec<usize> = volumes::unused(service, genesis, observed).collect();
     if !unused.is_empty() {
         return Some(Wait::SurplusClaims(unused));
@@ -360,17 +417,17 @@ fn confirm_down(
     decision: Decision,
     wait: impl FnOnce(PodReasons) -> Wait,
 ) -> Decision {
-    let may_be_up = |ordinal: usize| {
-        observed.pods[&ordinal].replica.is_none()
-            && !liveness::is_down(service, observed, history, ordinal)
-            && service.recorded.as_ref().and_then(|genesis| observed.straggler(genesis)) != Some(ordinal)
-    };
-    match &decision {
-        Decision::Act(Action::ReplacePod { ordinal, .. }) if may_be_up(*ordinal) => {
-            Decision::Wait(wait(vec![(*ordinal, readiness::why_not_ready(service, observed, *ordinal))]))
-        }
-        Decision::Act(_) | Decision::Wait(_) | Decision::Refuse(_) | Decision::Converged => decision,
+    let Decision::Act(Action::ReplacePod { ordinal, .. }) = decision else { return decision };
+    let responds = observed.pods[&ordinal].replica.is_some();
+    if responds || liveness::is_down(service, observed, history, ordinal) {
+        return decision;
     }
+    let straggler = service.recorded.as_ref().and_then(|genesis| observed.straggler(genesis));
+    if straggler == Some(ordinal) {
+        return decision;
+    }
+    let why = readiness::why_not_ready(service, observed, ordinal);
+    Decision::Wait(wait(vec![(ordinal, why)]))
 }
 
 /// Uses a reconcile without another action to correct the owners or the size of claims. This cannot wait for
@@ -386,7 +443,9 @@ fn with_claim_maintenance(service: &Service, observed: &Observed, history: &Hist
         }
         Decision::Act(_) => decision,
         Decision::Wait(_) | Decision::Refuse(_) | Decision::Converged => {
-            volumes::grow(service, observed, volumes::fix_owners(service, observed, history, decision))
+            // If the owners need a correction, `grow` passes that action through.
+            let decision = volumes::fix_owners(service, observed, history, decision);
+            volumes::grow(service, observed, decision)
         }
     }
 }

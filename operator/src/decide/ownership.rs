@@ -17,7 +17,8 @@ use crate::model::validate::Service;
 
 /// Returns the next step towards owning all objects, or `None` if the resource owns those that exist.
 pub fn next(service: &Service, observed: &Observed) -> Option<Decision> {
-    let (mut foreign, mut orphans) = (vec![], vec![]);
+    let mut foreign = vec![];
+    let mut orphans = vec![];
     for (key, object) in &observed.objects {
         match Ownership::of(service, object.metadata()) {
             Ownership::Ours => {}
@@ -35,8 +36,11 @@ pub fn next(service: &Service, observed: &Observed) -> Option<Decision> {
     if orphans.is_empty() {
         return None;
     }
+
     // Leave a running service alone if `spec.serviceId` names another. Deleting the resource then does not stop it.
-    if let Some(wanted) = named(service, observed).filter(|_| service.recorded.is_none()) {
+    if service.recorded.is_none()
+        && let Some(wanted) = named(service, observed)
+    {
         let found: Vec<_> = marks(observed).filter(|(_, found)| *found != wanted).collect();
         if !found.is_empty() {
             return Some(Decision::Refuse(Refusal::AdoptsAnother { wanted, found }));
@@ -62,13 +66,21 @@ pub fn is_inherited(service: &Service, observed: &Observed) -> bool {
 /// StatefulSet is serving its data already, so the resource continues that service. The same holds for the replicas
 /// of other sites.
 pub fn service_to_adopt(service: &Service, observed: &Observed) -> Option<ServiceId> {
-    named(service, observed).or_else(|| {
-        // In a Byzantine service, only the claims can be trusted.
-        let running = observed.replicas().find_map(|(_, replica)| replica.service);
-        let running = running.filter(|_| service.fault_model == FaultModel::Crash);
-        let inherited = running.or_else(|| marks(observed).next().map(|(_, id)| id));
-        inherited.filter(|_| is_inherited(service, observed)).or_else(|| observed.sites.service())
-    })
+    if let Some(id) = named(service, observed) {
+        return Some(id);
+    }
+
+    // In a Byzantine service, only the claims can be trusted.
+    let running = if service.fault_model == FaultModel::Crash {
+        observed.replicas().find_map(|(_, replica)| replica.service)
+    } else {
+        None
+    };
+    let on_volumes = running.or_else(|| marks(observed).next().map(|(_, id)| id));
+    if on_volumes.is_some() && is_inherited(service, observed) {
+        return on_volumes;
+    }
+    observed.sites.service()
 }
 
 /// Returns the service that the spec asks to adopt.
@@ -80,12 +92,21 @@ fn named(service: &Service, observed: &Observed) -> Option<ServiceId> {
     if service.restore.is_none() {
         return service.adopt;
     }
-    let (mark, mut claims) = (restore::mark(service), observed.claims.values().filter(|claim| !claim.terminating));
-    let returning = claims.find_map(|claim| claim.service.filter(|_| mark.is_some() && claim.restore == mark));
-    let has_data = marks(observed).next().is_some() || observed.replicas().any(|(_, it)| it.service.is_some());
-    returning.or(service.adopt.filter(|_| has_data))
+
+    if let Some(mark) = restore::mark(service) {
+        let claims = observed.claims.values().filter(|claim| !claim.terminating);
+        let mut of_this_manifest = claims.filter(|claim| claim.restore.as_ref() == Some(&mark));
+        if let Some(id) = of_this_manifest.find_map(|claim| claim.service) {
+            return Some(id);
+        }
+    }
+
+    let has_data =
+        marks(observed).next().is_some() || observed.replicas().any(|(_, replica)| replica.service.is_some());
+    if has_data { service.adopt } else { None }
 }
 
+/// Returns the ordinals of the claims that are marked and not being deleted, each with its service.
 fn marks(observed: &Observed) -> impl Iterator<Item = (usize, ServiceId)> {
     let claims = observed.claims.iter().filter(|(_, claim)| !claim.terminating);
     claims.filter_map(|(ordinal, claim)| Some((*ordinal, claim.service?)))

@@ -3,6 +3,17 @@
 //! A replica's identity is stored on its volume and is not tied to a pod name. The placement is therefore inferred from
 //! the identities that pods report. For a member that does not respond, the pod last recorded in the status is used.
 //! A Byzantine service also records each identity on its claim, which takes precedence over the status.
+//!
+//! For example, with the voters A, B, C, D and E, and `spec.replicas` lowered to 3:
+//!
+//! ```text
+//! pod    last ran   responds as   placement
+//! kv-0   A          A             A remains
+//! kv-1   B          F (empty)     B is lost, and F is a newcomer
+//! kv-2   C          -             C remains, because silence does not show that its volume is gone
+//! kv-3   D          -             D is surplus, and goes before E because it is not ready
+//! kv-4   E          E             E is surplus
+//! ```
 
 use lockstep_types::{Configuration, Genesis, ReplicaId};
 
@@ -38,13 +49,18 @@ impl Placement {
         let configuration = observed.members(genesis).configuration;
         let voters = || configuration.voters().iter().map(|(slot, id)| (*slot, *id));
         let lost: Vec<Member> = voters().filter(|(_, id)| is_gone(service, observed, *id)).collect();
-        let beyond = |(slot, id): Member| {
-            let ordinal = last_known_pod(service, observed, id).filter(|ordinal| *ordinal >= service.replicas)?;
-            Some(((slot, id), ordinal))
-        };
-        let mut surplus: Vec<_> = voters().filter(|voter| !lost.contains(voter)).filter_map(beyond).collect();
-        let ready = |id: ReplicaId| observed.pod_of(id).is_some_and(|pod| observed.is_ready(pod, genesis));
-        surplus.sort_by_key(|((_, id), ordinal)| (ready(*id), std::cmp::Reverse(*ordinal)));
+
+        let mut surplus = Vec::new();
+        for (slot, id) in voters().filter(|voter| !lost.contains(voter)) {
+            if let Some(ordinal) = last_known_pod(service, observed, id)
+                && ordinal >= service.replicas
+            {
+                surplus.push(((slot, id), ordinal));
+            }
+        }
+        let is_ready = |id: ReplicaId| observed.pod_of(id).is_some_and(|pod| observed.is_ready(pod, genesis));
+        surplus.sort_by_key(|((_, id), ordinal)| (is_ready(*id), std::cmp::Reverse(*ordinal)));
+
         let own = voters().filter(|(_, id)| observed.manages(service, *id)).count();
         let remaining = own - lost.len() - surplus.len();
         let newcomers = newcomers(service, genesis, observed, &configuration);
@@ -72,15 +88,21 @@ pub fn is_gone(service: &Service, observed: &Observed, id: ReplicaId) -> bool {
     if observed.pod_of(id).is_some() || observed.claim_of(id).is_some() || !observed.manages(service, id) {
         return false;
     }
+
     // The cluster that had a rebuilt site's addresses before may still be running.
     let is_connected = observed.everywhere().any(|(_, replica)| replica.connected_peers.contains(&id))
         || observed.byzantine.as_ref().is_some_and(|facts| facts.connected.contains(&id));
     if service.site.is_some() && is_connected {
         return false;
     }
+
+    // No pod and no claim has this member's identity, so a pod whose identity is known holds another replica.
     let is_identified = |ordinal| observed.replica(ordinal).is_some() || observed.recorded_identity(ordinal).is_some();
-    last_known_pod(service, observed, id).is_some_and(is_identified)
-        || (0..observed.size.unwrap_or(service.replicas)).all(is_identified)
+    if last_known_pod(service, observed, id).is_some_and(is_identified) {
+        return true;
+    }
+    let pods = observed.size.unwrap_or(service.replicas);
+    (0..pods).all(is_identified)
 }
 
 /// Returns true if every pod that the StatefulSet should run responds.
@@ -96,39 +118,44 @@ fn newcomers(
     configuration: &Configuration,
 ) -> Vec<(usize, ReplicaId)> {
     let deleting_claims = observed.deleting_claims();
-    let never = |id: &ReplicaId| {
-        let removed = configuration.removed().values().any(|gone| gone == id);
-        configuration.slot_of(*id).is_none() && !removed && !genesis.voters.contains(id)
-    };
-    observed
-        .replicas()
-        .filter(|(ordinal, replica)| {
-            replica.service.is_none() && *ordinal < service.replicas && !deleting_claims.contains(ordinal)
-        })
-        .map(|(ordinal, replica)| (ordinal, replica.id))
-        .filter(|(_, id)| never(id))
-        .collect()
+    let mut newcomers = Vec::new();
+    for (ordinal, replica) in observed.replicas() {
+        let is_empty = replica.service.is_none();
+        let keeps_its_volume = ordinal < service.replicas && !deleting_claims.contains(&ordinal);
+        let was_ever_member = configuration.slot_of(replica.id).is_some()
+            || configuration.removed().values().any(|removed| *removed == replica.id)
+            || genesis.voters.contains(&replica.id);
+        if is_empty && keeps_its_volume && !was_ever_member {
+            newcomers.push((ordinal, replica.id));
+        }
+    }
+    newcomers
 }
 
 /// Returns the reason why the membership cannot be acted on, or `None` if a ready leader with a ready quorum reports
 /// the newest configuration as settled. A Byzantine service needs only the quorum, because its leader may be faulty.
 pub fn blocker(genesis: &Genesis, observed: &Observed) -> Option<Blocker> {
     let members = observed.members(genesis);
-    if observed.byzantine.is_some() {
-        let is_short = observed.ready(genesis) < members.configuration.quorum();
-        return is_short.then_some(Blocker::Quorum).or((!members.settled).then_some(Blocker::Settled));
-    }
-    let Some(leader) = observed.leader(genesis).filter(|leader| observed.is_ready(*leader, genesis)) else {
-        return Some(Blocker::Leader);
+    let is_settled = if observed.byzantine.is_some() {
+        members.settled
+    } else {
+        let Some(leader) = observed.leader(genesis).filter(|leader| observed.is_ready(*leader, genesis)) else {
+            return Some(Blocker::Leader);
+        };
+        // A leader that knows only an older configuration may have been deposed.
+        match observed.replica(leader).and_then(|replica| replica.members.as_ref()) {
+            Some(reported) if reported.configuration.epoch() == members.configuration.epoch() => reported.settled,
+            Some(_) | None => return Some(Blocker::Leader),
+        }
     };
-    let known = observed.replica(leader).and_then(|replica| replica.members.as_ref());
-    let Some(known) = known.filter(|known| known.configuration.epoch() == members.configuration.epoch()) else {
-        return Some(Blocker::Leader);
-    };
+
     if observed.ready(genesis) < members.configuration.quorum() {
         return Some(Blocker::Quorum);
     }
-    (!known.settled).then_some(Blocker::Settled)
+    if !is_settled {
+        return Some(Blocker::Settled);
+    }
+    None
 }
 
 /// Returns true unless it is certain that this ordinal holds no member. Until then its pod and claim must stay.
@@ -137,14 +164,18 @@ pub fn may_run_a_member(service: &Service, genesis: &Genesis, observed: &Observe
         return true;
     }
     let configuration = observed.members(genesis).configuration;
-    match observed.replica(ordinal) {
-        Some(replica) => configuration.slot_of(replica.id).is_some(),
-        // The pod does not respond. It holds no member only if every member is known to be in another pod.
-        None => configuration.members().any(|(_, id)| {
-            let is_remote = || observed.last_pod_name(service, id).is_some_and(|pod| site_of(&pod).is_some());
-            observed.pod_of(id).is_none() && observed.claim_of(id).is_none_or(|at| at == ordinal) && !is_remote()
-        }),
+    if let Some(replica) = observed.replica(ordinal) {
+        return configuration.slot_of(replica.id).is_some();
     }
+
+    // The pod does not respond. It holds no member only if every member is known to be in another pod.
+    let is_elsewhere = |id: ReplicaId| {
+        let responds_in_other_pod = observed.pod_of(id).is_some();
+        let is_on_other_claim = observed.claim_of(id).is_some_and(|claim| claim != ordinal);
+        let is_at_other_site = || observed.last_pod_name(service, id).is_some_and(|pod| site_of(&pod).is_some());
+        responds_in_other_pod || is_on_other_claim || is_at_other_site()
+    };
+    !configuration.members().all(|(_, id)| is_elsewhere(id))
 }
 
 /// Returns the number of pods that the StatefulSet should run: `spec.replicas`, or more while a higher ordinal may hold
@@ -154,7 +185,8 @@ pub fn size(service: &Service, observed: &Observed) -> usize {
         return stop::size(observed);
     }
     let wanted = service.replicas;
-    let marked = |id| {
+    // The number of pods that it takes to mount every claim that is marked with a service.
+    let pods_for_claims = |id| {
         let ours = observed.claims.iter().filter(|(_, claim)| claim.service == Some(id) && !claim.terminating);
         ours.map(|(ordinal, _)| ordinal + 1).max().unwrap_or(0)
     };
@@ -162,20 +194,26 @@ pub fn size(service: &Service, observed: &Observed) -> usize {
         (None, size) => {
             // The pods of an inherited StatefulSet may run members. Retained volumes reveal their members only once
             // they run, so start all that are marked.
-            let running = size.filter(|_| is_inherited(service, observed)).unwrap_or(0);
-            wanted.max(running).max(service_to_adopt(service, observed).map_or(0, marked))
+            let inherited = match size {
+                Some(size) if is_inherited(service, observed) => size,
+                Some(_) | None => 0,
+            };
+            let retained = service_to_adopt(service, observed).map_or(0, pods_for_claims);
+            wanted.max(inherited).max(retained)
         }
-        (Some(genesis), None) => wanted.max(marked(genesis.service)),
+        (Some(genesis), None) => wanted.max(pods_for_claims(genesis.service)),
         // A stopped service starts with all its members, even if `spec.replicas` is lower than before.
         (Some(genesis), Some(0)) if !service.is_leaving() => {
-            wanted.max(marked(genesis.service)).max(pods_for_members(service, genesis, observed))
+            wanted.max(pods_for_claims(genesis.service)).max(pods_for_members(service, genesis, observed))
         }
         (Some(genesis), Some(size)) => {
-            let stays = (wanted..size).rev().find(|ordinal| may_run_a_member(service, genesis, observed, *ordinal));
-            let stays = stays.map_or(wanted, |ordinal| ordinal + 1);
+            // A StatefulSet shrinks from its highest ordinal, so one pod that must stay keeps all those below it.
+            let highest_needed =
+                (wanted..size).rev().find(|ordinal| may_run_a_member(service, genesis, observed, *ordinal));
+            let needed = highest_needed.map_or(wanted, |ordinal| ordinal + 1);
             // If someone scaled the StatefulSet down by hand, restore the members' pods. Without them there may be no
             // quorum to remove anyone.
-            stays.max(pods_for_members(service, genesis, observed))
+            needed.max(pods_for_members(service, genesis, observed))
         }
     }
 }
@@ -184,9 +222,9 @@ pub fn size(service: &Service, observed: &Observed) -> usize {
 fn pods_for_members(service: &Service, genesis: &Genesis, observed: &Observed) -> usize {
     let configuration = observed.members(genesis).configuration;
     // The replicas that respond may not know the newest members.
-    let unsure = blocker(genesis, observed).is_some();
-    let counts = |id: &str| unsure || configuration.members().any(|(_, member)| member.to_string() == id);
-    let members = service.status.members.iter().filter(|member| counts(&member.replica_id));
+    let may_be_outdated = blocker(genesis, observed).is_some();
+    let is_member = |id: &str| configuration.members().any(|(_, member)| member.to_string() == id);
+    let members = service.status.members.iter().filter(|member| may_be_outdated || is_member(&member.replica_id));
     let pods = members.filter_map(|member| service.ordinal(member.pod.as_ref()?));
     pods.map(|ordinal| ordinal + 1).max().unwrap_or(0)
 }

@@ -195,10 +195,11 @@ impl Refusal {
                 let mut ids: Vec<_> = found.iter().map(|(_, id)| *id).collect();
                 ids.sort_unstable();
                 ids.dedup();
-                let more = found.iter().map(|(ordinal, _)| *ordinal).filter(|ordinal| *ordinal >= service.replicas);
+                let beyond_spec =
+                    found.iter().map(|(ordinal, _)| *ordinal).filter(|ordinal| *ordinal >= service.replicas);
                 let discard = format!(
                     "to discard its data, delete this resource, then the claims {}, and create it again",
-                    claims(&mut (0..service.replicas).chain(more)).join(", ")
+                    claims(&mut (0..service.replicas).chain(beyond_spec)).join(", ")
                 );
                 match ids.as_slice() {
                     [id] => format!(
@@ -212,6 +213,7 @@ impl Refusal {
                     ),
                 }
             }
+            // In these two cases, removing or correcting `spec.serviceId` is not the remedy.
             Refusal::AdoptsAnother { wanted, found } if service.adopt != Some(*wanted) => format!(
                 "this resource continues service {wanted}, but {}; provide the volumes of one service",
                 holds(found)
@@ -249,7 +251,8 @@ impl Refusal {
             ),
             Refusal::VolumeBeingDeleted { claims: deleting_claims } => {
                 let pods: Vec<_> = deleting_claims.iter().map(|ordinal| service.pod_name(*ordinal)).collect();
-                let (claims, pods) = (claims(&mut deleting_claims.iter().copied()).join(", "), pods.join(", "));
+                let pods = pods.join(", ");
+                let claims = claims(&mut deleting_claims.iter().copied()).join(", ");
                 let keep = "first set persistentVolumeReclaimPolicy: Retain on its PersistentVolume";
                 if service.recorded.is_none() {
                     format!(

@@ -34,41 +34,46 @@ use crate::model::validate::Service;
 /// A pod that was ready once may be back in seconds, and may be the voter that a quorum needs. It is replaced only when
 /// it is overdue and the current template does not appear to fail.
 pub fn stuck(service: &Service, observed: &Observed) -> Option<Decision> {
-    if observed.revision.as_ref().is_none_or(|revision| !revision.up_to_date) {
+    let is_revision_known = observed.revision.as_ref().is_some_and(|revision| revision.up_to_date);
+    if !is_revision_known {
         return Some(Decision::Wait(Wait::Kubernetes));
     }
+
     // Do not try the template on a second pod while the first is still starting.
-    let current: Vec<&Pod> = observed.current().iter().map(|ordinal| &observed.pods[ordinal]).collect();
-    if current.iter().any(|pod| pod.is_starting()) {
+    let updated: Vec<&Pod> = observed.current().iter().map(|ordinal| &observed.pods[ordinal]).collect();
+    if updated.iter().any(|pod| pod.is_starting()) {
         return None;
     }
-    let all_respond = current.iter().all(|pod| pod.terminating || pod.replica.is_some());
-    let seems_sound =
-        all_respond && !service.recorded.as_ref().is_some_and(|genesis| template_fails(genesis, observed));
-    let worked = |pod: &Pod| pod.was_ready && !(pod.overdue && seems_sound);
-    // An unschedulable pod may get a node soon. Keep it while the new template is unproven, because that template may
-    // request more than any node has.
-    let only_waits = |pod: &Pod| pod.unschedulable && !all_respond;
-    let stuck = |pod: &Pod| {
-        !pod.terminating && pod.replica.is_none() && pod.stuck.is_some() && !worked(pod) && !only_waits(pod)
-    };
+    let updated_respond = updated.iter().all(|pod| pod.terminating || pod.replica.is_some());
+    let template_seems_sound =
+        updated_respond && !service.recorded.as_ref().is_some_and(|genesis| template_fails(genesis, observed));
+
     let deleting_claims = observed.deleting_claims();
-    let next = |ordinal: &usize| stuck(&observed.pods[ordinal]) && !deleting_claims.contains(ordinal);
-    let ordinal = observed.outdated().into_iter().find(next)?;
-    Some(Decision::delete_pod(observed, ordinal, "it cannot run, and its template is outdated"))
+    for ordinal in observed.outdated() {
+        let pod = &observed.pods[&ordinal];
+        let cannot_run = !pod.terminating && pod.replica.is_none() && pod.stuck.is_some();
+        let may_recover = pod.was_ready && !(pod.overdue && template_seems_sound);
+        // An unschedulable pod may get a node soon. Keep it while the new template is unproven, because that template
+        // may request more than any node has.
+        let may_get_node = pod.unschedulable && !updated_respond;
+        if cannot_run && !may_recover && !may_get_node && !deleting_claims.contains(&ordinal) {
+            return Some(Decision::delete_pod(observed, ordinal, "it cannot run, and its template is outdated"));
+        }
+    }
+    None
 }
 
 /// Returns true if the current template appears to be broken: a quorum of voters responds, yet none of those that run
 /// the template is ready. Retired replicas are ignored, because they are not ready with any template.
 fn template_fails(genesis: &Genesis, observed: &Observed) -> bool {
-    let members = observed.members(genesis).configuration;
-    let votes = |replica: &Replica| !replica.retired && members.voters().values().any(|id| *id == replica.id);
-    let responding = observed.everywhere().filter(|(_, replica)| votes(replica)).count();
-    let mut tried = observed.current();
-    tried.retain(|ordinal| observed.replica(*ordinal).is_some_and(votes));
-    responding >= members.quorum()
-        && !tried.is_empty()
-        && tried.iter().all(|ordinal| !observed.is_ready(*ordinal, genesis))
+    let configuration = observed.members(genesis).configuration;
+    let is_voter = |replica: &Replica| !replica.retired && configuration.voters().values().any(|id| *id == replica.id);
+    let responding_voters = observed.everywhere().filter(|(_, replica)| is_voter(replica)).count();
+    let mut updated_voters = observed.current();
+    updated_voters.retain(|ordinal| observed.replica(*ordinal).is_some_and(is_voter));
+    responding_voters >= configuration.quorum()
+        && !updated_voters.is_empty()
+        && updated_voters.iter().all(|ordinal| !observed.is_ready(*ordinal, genesis))
 }
 
 /// Returns the next step of a rollout, or `None` if no pod needs to be replaced.
@@ -83,34 +88,39 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
     if let Some(shortage) = memory::lowered_too_far(service, observed) {
         return Some(Decision::Refuse(Refusal::MemoryTooLow(shortage)));
     }
+
     let waiting = not_ready(service, observed, |ordinal| observed.is_ready(ordinal, genesis));
-    let terminating = |ordinal: &usize| observed.pods[ordinal].terminating;
-    if outdated.iter().any(|ordinal| terminating(ordinal) && !observed.pods[ordinal].overdue) {
+    // The previous replacement finishes first, unless its pod is stuck terminating.
+    let is_terminating = |ordinal: &usize| observed.pods[ordinal].terminating;
+    if outdated.iter().any(|ordinal| is_terminating(ordinal) && !observed.pods[ordinal].overdue) {
         return Some(Decision::Wait(Wait::Rolling(waiting)));
     }
     let (ready, unready): (Vec<usize>, Vec<usize>) = outdated
         .into_iter()
-        .filter(|ordinal| !terminating(ordinal))
+        .filter(|ordinal| !is_terminating(ordinal))
         .partition(|ordinal| observed.is_ready(*ordinal, genesis));
     // Without a reported membership, the number of other voters is unknown.
     if !observed.members_are_known(genesis) && service.status.members.len() > 1 {
         return Some(Decision::Wait(Wait::Rolling(waiting)));
     }
+
     // Only voters have to prove the template. Other replicas may never become ready, and must not block the rollout.
-    let unstable = |ordinal: &usize| observed.is_ready(*ordinal, genesis) && !observed.pods[ordinal].stable;
-    let (gated, fresh): (Vec<usize>, Vec<usize>) =
-        observed.current().into_iter().filter(unstable).partition(|ordinal| observed.pods[ordinal].overdue);
-    if !fresh.is_empty() {
-        return Some(Decision::Wait(Wait::Stabilizing(fresh)));
+    let is_unstable = |ordinal: &usize| observed.is_ready(*ordinal, genesis) && !observed.pods[ordinal].stable;
+    // If the replica is ready and its pod is overdue, something other than the replica keeps the pod from being ready.
+    let (gated, stabilizing): (Vec<usize>, Vec<usize>) =
+        observed.current().into_iter().filter(is_unstable).partition(|ordinal| observed.pods[ordinal].overdue);
+    if !stabilizing.is_empty() {
+        return Some(Decision::Wait(Wait::Stabilizing(stabilizing)));
     }
-    // A restart would only begin the compilation again. Once the pod is overdue, the new template may be the remedy.
+
     let straggler = observed.straggler(genesis);
-    let compiles = |ordinal: usize| {
+    // A restart would only begin the compilation again. Once the pod is overdue, the new template may be the remedy.
+    let may_finish_compiling = |ordinal: usize| {
         let is_overdue = observed.pods[&ordinal].overdue || straggler == Some(ordinal);
         observed.replica(ordinal).is_some_and(Replica::is_compiling) && !is_overdue
     };
     if let [ordinal, ..] = unready[..]
-        && !compiles(ordinal)
+        && !may_finish_compiling(ordinal)
         && observed.others_are_ready(genesis, ordinal)
     {
         return Some(Decision::delete_pod(observed, ordinal, "it is not ready, and its template is outdated"));
@@ -118,8 +128,9 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
     // Only voters count here. Pods that are not members yet may take long to start, and nothing depends on them.
     if !observed.all_are_ready(genesis) && straggler.is_none() {
         let wait = sites::absent_voters(service, genesis, observed).unwrap_or(Wait::Rolling(waiting));
-        return heal(service, genesis, observed, &unready).or(Some(Decision::Wait(wait)));
+        return Some(heal(service, genesis, observed, &unready).unwrap_or(Decision::Wait(wait)));
     }
+
     // All voters are ready, so the rest is not urgent. It can wait for a membership change and for other services.
     if !observed.members(genesis).settled {
         return Some(Decision::Wait(Wait::Unsettled));
@@ -132,41 +143,57 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
     }
     if !gated.is_empty() {
         let why = "not ready in Kubernetes: check other containers and readiness gates";
-        return Some(Decision::Wait(Wait::Rolling(gated.into_iter().map(|it| (it, Some(why.to_owned()))).collect())));
+        let pods = gated.into_iter().map(|ordinal| (ordinal, Some(why.to_owned()))).collect();
+        return Some(Decision::Wait(Wait::Rolling(pods)));
     }
-    let (voters, quorum) = (observed.ready(genesis), observed.members(genesis).configuration.quorum());
+
     // Interrupted scaling can leave two voters. Restarting either would lose the quorum.
-    if voters > 1 && voters - 1 < quorum {
-        return Some(Decision::Wait(Wait::NoSpareVoter(voters, waiting)));
+    let ready_voters = observed.ready(genesis);
+    let quorum = observed.members(genesis).configuration.quorum();
+    if ready_voters > 1 && ready_voters - 1 < quorum {
+        return Some(Decision::Wait(Wait::NoSpareVoter(ready_voters, waiting)));
     }
+
     // Pods that are not members yet also run the new template. If none of its pods has responded, it may be broken.
-    let untried = |ordinal: &usize| {
+    let is_starting = |ordinal: &usize| {
         *ordinal < service.replicas && observed.pods[ordinal].is_starting() && straggler != Some(*ordinal)
     };
-    let current = observed.current();
-    if current.iter().any(untried) && !current.iter().any(|ordinal| observed.replica(*ordinal).is_some()) {
+    let updated = observed.current();
+    let any_updated_responds = updated.iter().any(|ordinal| observed.replica(*ordinal).is_some());
+    if !any_updated_responds && updated.iter().any(is_starting) {
         return Some(Decision::Wait(Wait::Rolling(waiting)));
     }
+
     if let Some(wait) = sites::before_restart(service, genesis, observed) {
         return Some(Decision::Wait(wait));
     }
-    if let ([ordinal], 1) = (&ready[..], voters) {
-        return Some(Decision::evict_pod(observed, *ordinal));
+    // A single voter has nobody to transfer its leadership to.
+    if ready_voters == 1
+        && let [ordinal] = ready[..]
+    {
+        return Some(Decision::evict_pod(observed, ordinal));
     }
+    restart_ready_voter(genesis, observed, &ready)
+}
+
+/// Chooses among the `outdated` ready voters, once the service can spare one. The leader comes last.
+fn restart_ready_voter(genesis: &Genesis, observed: &Observed, outdated: &[usize]) -> Option<Decision> {
     let leader = observed.leader(genesis);
     // Start with the highest ordinal, as a StatefulSet does.
-    let follower = ready.iter().rev().find(|ordinal| Some(**ordinal) != leader);
+    let follower = outdated.iter().rev().find(|ordinal| Some(**ordinal) != leader);
     if observed.byzantine.is_some() {
         // A faulty leader could refuse a transfer for ever.
-        return follower.or(ready.first()).map(|ordinal| Decision::evict_pod(observed, *ordinal));
+        let ordinal = follower.or(outdated.first())?;
+        return Some(Decision::evict_pod(observed, *ordinal));
     }
+
     let Some(leader) = leader else { return Some(Decision::Wait(Wait::NoLeader)) };
     if let Some(follower) = follower {
         return Some(Decision::evict_pod(observed, *follower));
     }
+
     // Only the leader is outdated. All other voters are ready, and the local ones are updated.
-    let ready = |ordinal: usize| ordinal != leader && observed.is_ready(ordinal, genesis);
-    let (to, replica) = observed.successor(ready)?;
+    let (to, replica) = observed.successor(|place| place != leader && observed.is_ready(place, genesis))?;
     Some(Decision::Act(Action::HandOver { leader, to, target: replica.id, plan: None }))
 }
 
@@ -182,29 +209,39 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
 /// - A pod that was ready once is replaced only if a quorum is ready without it, or if no unready pod has the new
 ///   template and a quorum of other replicas responds.
 fn heal(service: &Service, genesis: &Genesis, observed: &Observed, unready: &[usize]) -> Option<Decision> {
-    let in_transition = |ordinal: usize| {
-        !observed.is_ready(ordinal, genesis) && observed.pods.get(&ordinal).is_none_or(|pod| !pod.overdue)
+    let is_in_transition = |ordinal: usize| {
+        let is_overdue = observed.pods.get(&ordinal).is_some_and(|pod| pod.overdue);
+        !observed.is_ready(ordinal, genesis) && !is_overdue
     };
-    if (0..service.replicas).any(in_transition) {
+    if (0..service.replicas).any(is_in_transition) {
         return None;
     }
-    let tried: Vec<usize> = observed
+
+    let updated_unready: Vec<usize> = observed
         .current()
         .into_iter()
         .filter(|ordinal| !observed.is_ready(*ordinal, genesis) && !observed.pods[ordinal].terminating)
         .filter(|ordinal| !observed.has_retired(*ordinal))
         .collect();
     let quorum = observed.members(genesis).configuration.quorum();
-    let quorum_ready = observed.ready(genesis) >= quorum;
-    if tried.iter().any(|ordinal| quorum_ready || observed.replica(*ordinal).is_none()) {
+    let is_quorum_ready = observed.ready(genesis) >= quorum;
+    // Only the lack of a quorum excuses an updated pod that is not ready, and only if that pod responds.
+    let is_excused = |ordinal: &usize| !is_quorum_ready && observed.replica(*ordinal).is_some();
+    if !updated_unready.iter().all(is_excused) {
         return None;
     }
+
     let mut responding = unready.iter().copied().filter(|ordinal| observed.replica(*ordinal).is_some());
     if let Some(ordinal) = responding.clone().find(|ordinal| !observed.pods[ordinal].was_ready) {
         return Some(Decision::delete_pod(observed, ordinal, "it has never been ready, and its template is outdated"));
     }
+
     let ordinal = responding.next()?;
-    let rest = observed.everywhere().filter(|(other, replica)| *other != ordinal && !replica.retired).count();
-    let spare = (quorum_ready || (tried.is_empty() && rest >= quorum)) && sites::may_heal(service, observed);
-    spare.then(|| Decision::delete_pod(observed, ordinal, "it has long been not ready, and its template is outdated"))
+    let others_responding =
+        observed.everywhere().filter(|(place, replica)| *place != ordinal && !replica.retired).count();
+    let can_be_spared = is_quorum_ready || (updated_unready.is_empty() && others_responding >= quorum);
+    if !can_be_spared || !sites::may_heal(service, observed) {
+        return None;
+    }
+    Some(Decision::delete_pod(observed, ordinal, "it has long been not ready, and its template is outdated"))
 }

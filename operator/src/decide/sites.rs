@@ -9,6 +9,17 @@
 //! states its side, then observes that its replicas show it, and only then reads the other sites. Of two operators that
 //! do so, at least one sees the other, whatever their clocks and the ages of their specs.
 //!
+//! For example, sites a and b both want to restart a voter, and a is listed first:
+//!
+//! ```text
+//! a states `restarting`               b states `restarting`
+//! a sees that b is restarting: waits  b sees that a is restarting: waits, and withdraws because a comes first
+//! a sees its own statement on its replicas, and that b has withdrawn: restarts its voter
+//! a states `restarting` until all its voters are updated and have stayed ready, and then b takes its turn
+//! ```
+//!
+//! Each function named `before_*` guards one step. It returns the wait, or `None` if the step may proceed.
+//!
 //! # Invariants
 //!
 //! - An operator promotes and removes only members that it [manages](Observed::manages). It does so, or founds the
@@ -24,7 +35,7 @@
 //! difference count, or to say whose a member is. The service itself refuses any change that its council has not
 //! approved.
 
-use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use lockstep_api::reason::Reason;
@@ -43,30 +54,45 @@ use crate::model::validate::Service;
 /// Returns what this site should state, or `None` for a service in one cluster.
 pub fn statement(service: &Service, observed: &Observed, decision: &Decision) -> Option<SiteStatement> {
     let site = service.site.as_ref()?;
-    let members = service.status.members.iter().filter_map(|member| {
-        let pod = member.pod.as_ref()?;
-        let pod = if site_of(pod).is_some() { pod.clone() } else { format!("{}/{pod}", site.name) };
-        Some((member.replica_id.clone(), pod))
-    });
-    let (unready, outdated) = (unready_voters(service, observed), observed.outdated());
-    let seen = observed.sites.service().filter(|_| !service.is_sovereign());
-    let joined = service.recorded.as_ref().map(|genesis| genesis.service).or(seen);
-    let count = |number: usize| u32::try_from(number).expect("a site has few pods");
+
+    // The status names local pods without their site, but the readers of a statement need SITE/POD for all of them.
+    let mut members = BTreeMap::new();
+    for member in &service.status.members {
+        let Some(pod) = &member.pod else { continue };
+        let qualified_pod = if site_of(pod).is_some() { pod.clone() } else { format!("{}/{pod}", site.name) };
+        members.insert(member.replica_id.clone(), qualified_pod);
+    }
+
+    let service_id = match &service.recorded {
+        Some(genesis) => Some(genesis.service),
+        // A Byzantine site takes its service from its own spec, and never from another site's replica.
+        None if service.is_byzantine_site() => None,
+        // A site states the service that it is about to join before it records the genesis. See `before_joining`.
+        None => observed.sites.service(),
+    };
+    let restarting =
+        service.recorded.as_ref().is_some_and(|genesis| wants_turn(service, site, genesis, observed, decision));
+
+    // The other sites read these two flags in `may_heal`.
+    let unready = unready_voters(service, observed);
+    let outdated = observed.outdated();
+    let failing = unready.iter().any(|ordinal| !outdated.contains(ordinal));
+    let healing = unready.iter().any(|ordinal| outdated.contains(ordinal) && observed.replica(*ordinal).is_some());
+
+    let pods = observed.size.unwrap_or(0).max(service.replicas);
+    let to_u32 = |number: usize| u32::try_from(number).expect("a site has few pods");
     Some(SiteStatement {
         name: site.name.clone(),
         sites: site.sites.clone(),
-        service: joined.map(|id| id.to_string()).unwrap_or_default(),
-        voters: count(service.replicas),
-        pods: count(observed.size.unwrap_or(0).max(service.replicas)),
+        service: service_id.map(|id| id.to_string()).unwrap_or_default(),
+        voters: to_u32(service.replicas),
+        pods: to_u32(pods),
         settings: site.settings.clone(),
-        restarting: service
-            .recorded
-            .as_ref()
-            .is_some_and(|genesis| wants_turn(service, site, genesis, observed, decision)),
-        members: members.collect(),
+        restarting,
+        members,
         reached: observed.sites.replicas.values().map(|replica| replica.id.to_string()).collect(),
-        failing: unready.iter().any(|ordinal| !outdated.contains(ordinal)),
-        healing: unready.iter().any(|ordinal| outdated.contains(ordinal) && observed.replica(*ordinal).is_some()),
+        failing,
+        healing,
     })
 }
 
@@ -82,44 +108,81 @@ fn unready_voters(service: &Service, observed: &Observed) -> Vec<usize> {
 /// another site is silent or failing, and of several sites with such voters, the first goes first.
 pub(super) fn may_heal(service: &Service, observed: &Observed) -> bool {
     let Some(site) = &service.site else { return true };
-    let has_voters = |name: &str| {
-        service.status.members.iter().any(|it| !it.standby && it.pod.as_deref().and_then(site_of) == Some(name))
-    };
-    site.others().filter(|(other, _)| has_voters(&other.name)).all(|(other, places)| {
-        let mut stated = observed.sites.stated(places).peekable();
-        stated.peek().is_some() && stated.all(|it| !(it.failing || (it.healing && site.is_after(&other.name))))
-    })
+    for (other, places) in site.others() {
+        let mut voters = service.status.members.iter().filter(|member| !member.standby);
+        let has_voters = voters.any(|voter| voter.pod.as_deref().and_then(site_of) == Some(other.name.as_str()));
+        if !has_voters {
+            continue;
+        }
+        let is_silent = observed.sites.stated(places.clone()).next().is_none();
+        if is_silent {
+            return false;
+        }
+        for statement in observed.sites.stated(places) {
+            let heals_first = statement.healing && site.is_after(&other.name);
+            if statement.failing || heals_first {
+                return false;
+            }
+        }
+    }
+    true
 }
 
 /// Returns the difference that keeps this site from changing members and pods.
 pub fn disagreement(service: &Service, observed: &Observed) -> Option<Problem> {
+    // Up to f sites may lie, so it takes one more than that. In the crash model, f is 0.
     differences(service, observed).nth(observed.liars_max())
 }
 
 /// Returns a difference for each site that has another list or another service.
 pub fn differences<'a>(service: &'a Service, observed: &'a Observed) -> impl Iterator<Item = Problem> {
-    let ours = service.recorded.as_ref().map(|genesis| genesis.service).or(service.adopt);
-    let ours = ours.or_else(|| observed.everywhere().find_map(|(_, replica)| replica.service)).map(|id| id.to_string());
+    let our_service = known_service(service, observed).map(|id| id.to_string());
     let others = service.site.iter().flat_map(|site| site.others().map(move |other| (site, other)));
-    others.filter_map(move |(site, (ListedSite { name, .. }, places))| {
-        let problem = |reason, message| Some(Problem { reason, message });
-        let stated = || observed.sites.stated(places.clone());
-        let running = observed.sites.replicas.range(places.clone()).filter_map(|(_, replica)| replica.service);
-        let mut services = running.map(|id| id.to_string()).chain(stated().map(|it| it.service.clone()));
-        if let Some(found) = stated().find(|it| it.name != *name) {
-            let message = format!("an address of site {name} leads to site {}; correct it", quoted(&found.name));
-            problem(Reason::SiteListsDiffer, message)
-        } else if let Some((ours, theirs)) = ours.as_ref().and_then(|ours| {
-            services.find(|theirs| !theirs.is_empty() && theirs != ours).map(|theirs| (ours, quoted(&theirs)))
-        }) {
-            problem(Reason::SiteServicesDiffer, format!("site {name} belongs to service {theirs}, and not to {ours}"))
-        } else if stated().any(|it| it.sites != site.sites) {
-            let message = format!("site {name} has another spec.site.sites; apply the same list at every site");
-            problem(Reason::SiteListsDiffer, message)
-        } else {
-            None
-        }
+    others.filter_map(move |(site, (other, places))| {
+        difference(site, our_service.as_deref(), observed, &other.name, places)
     })
+}
+
+/// Returns the service that this resource has recorded or is asked to adopt, or else the first that any replica runs.
+fn known_service(service: &Service, observed: &Observed) -> Option<ServiceId> {
+    if let Some(genesis) = &service.recorded {
+        return Some(genesis.service);
+    }
+    service.adopt.or_else(|| observed.everywhere().find_map(|(_, replica)| replica.service))
+}
+
+/// Returns the first difference between our `site` and the one that it lists under `name`, at `places`.
+fn difference(
+    site: &Site,
+    our_service: Option<&str>,
+    observed: &Observed,
+    name: &str,
+    places: Range<usize>,
+) -> Option<Problem> {
+    let statements = || observed.sites.stated(places.clone());
+
+    if let Some(misplaced) = statements().find(|statement| statement.name != name) {
+        let message = format!("an address of site {name} leads to site {}; correct it", quoted(&misplaced.name));
+        return Some(Problem { reason: Reason::SiteListsDiffer, message });
+    }
+
+    if let Some(ours) = our_service {
+        let running = observed.sites.replicas.range(places.clone()).filter_map(|(_, replica)| replica.service);
+        let stated = statements().map(|statement| statement.service.clone());
+        let mut their_services = running.map(|id| id.to_string()).chain(stated);
+        // A site without a service states an empty one.
+        if let Some(theirs) = their_services.find(|theirs| !theirs.is_empty() && theirs != ours) {
+            let theirs = quoted(&theirs);
+            let message = format!("site {name} belongs to service {theirs}, and not to {ours}");
+            return Some(Problem { reason: Reason::SiteServicesDiffer, message });
+        }
+    }
+
+    if statements().any(|statement| statement.sites != site.sites) {
+        let message = format!("site {name} has another spec.site.sites; apply the same list at every site");
+        return Some(Problem { reason: Reason::SiteListsDiffer, message });
+    }
+    None
 }
 
 /// Returns each site whose spec would put other settings into the replicated state. A field that only one of two
@@ -134,13 +197,30 @@ pub fn other_settings(site: &Site, observed: &Observed) -> impl Iterator<Item = 
 }
 
 /// Returns the site that applies the settings and delivers messages: the first with a ready voter and an operator, and
-/// preferably one that stays. While there is none, it is the last one.
+/// preferably one that stays. While there is none, it is the primary that the status last recorded.
 pub fn primary<'a>(service: &'a Service, observed: &Observed) -> Option<&'a str> {
-    let (site, genesis) = (service.site.as_ref()?, service.recorded.as_ref()?);
-    let fit = site.all().filter(|(_, places)| observed.ready_places(genesis).any(|place| places.contains(&place)));
-    let leaves = |(listed, places): (&'a ListedSite, _)| Some((wanted(service, observed, places)? == 0, &*listed.name));
-    let last = || service.status.sites.iter().find(|status| status.primary).map(|status| &*status.name);
-    fit.filter_map(leaves).min_by_key(|(is_leaving, _)| *is_leaving).map(|(_, name)| name).or_else(last)
+    let site = service.site.as_ref()?;
+    let genesis = service.recorded.as_ref()?;
+
+    let mut first_leaving = None;
+    for (listed, places) in site.all() {
+        let has_ready_voter = observed.ready_places(genesis).any(|place| places.contains(&place));
+        if !has_ready_voter {
+            continue;
+        }
+        match wanted(service, observed, places) {
+            // The site's replicas show no statement of an operator, or conflicting ones.
+            None => {}
+            Some(0) => first_leaving = first_leaving.or(Some(listed.name.as_str())),
+            Some(_) => return Some(&listed.name),
+        }
+    }
+    if first_leaving.is_some() {
+        return first_leaving;
+    }
+
+    let previous_primary = service.status.sites.iter().find(|status| status.primary)?;
+    Some(&previous_primary.name)
 }
 
 /// Returns the reason why this operator must not change the code, the quota or the destinations now.
@@ -149,14 +229,19 @@ pub fn primary<'a>(service: &'a Service, observed: &Observed) -> Option<&'a str>
 /// other's changes, which would repeat migrations.
 pub fn settings_obstacle(service: &Service, observed: &Observed) -> Option<String> {
     let site = service.site.as_ref()?;
-    if let Some(problem) =
-        disagreement(service, observed).or_else(|| other_settings(site, observed).nth(observed.liars_max()))
-    {
+    if let Some(problem) = disagreement(service, observed) {
         return Some(problem.message);
     }
+    // As in `disagreement`, it takes f+1 sites to make a difference count.
+    if let Some(problem) = other_settings(site, observed).nth(observed.liars_max()) {
+        return Some(problem.message);
+    }
+
+    // A voter consents if it is ours, or if it shows a statement, whose settings were compared above.
+    let consents = |place: &usize| *place < REMOTE || observed.sites.stated_at(*place).is_some();
     let has_consent = service.recorded.as_ref().is_some_and(|genesis| {
-        let consents = |place: &usize| *place < REMOTE || observed.sites.stated(*place..place + 1).next().is_some();
-        observed.ready_places(genesis).filter(consents).count() >= observed.members(genesis).configuration.quorum()
+        let consenting = observed.ready_places(genesis).filter(consents).count();
+        consenting >= observed.members(genesis).configuration.quorum()
     });
     match primary(service, observed) {
         Some(name) if name != site.name => Some(format!("site {name} applies it")),
@@ -168,36 +253,48 @@ pub fn settings_obstacle(service: &Service, observed: &Observed) -> Option<Strin
 /// Returns the reason why a resource that knows of no service must not found one.
 pub(super) fn before_founding(service: &Service, observed: &Observed) -> Option<Wait> {
     let site = service.site.as_ref()?;
-    let wait = |message: String| Some(Wait::Sites(message));
     let founder = &site.sites.first()?.name;
     if *founder != site.name || service.replicas == 0 {
-        return wait(format!("waiting for a replica that has the service, which site {founder} founds"));
+        return Some(Wait::Sites(format!("waiting for a replica that has the service, which site {founder} founds")));
     }
+
+    // Two sites whose lists differ may each take itself for the founder. Each shows its list before it reads the
+    // other's, so at least one of them finds the disagreement.
     if !is_announced(observed, |statement| statement.sites == site.sites) {
-        return wait("waiting until the local replicas show the list of sites".to_owned());
+        return Some(Wait::Sites("waiting until the local replicas show the list of sites".to_owned()));
     }
-    site.others()
-        .find_map(|(ListedSite { name, addresses }, places)| {
-            let stated: Vec<_> = observed.sites.stated(places.clone()).collect();
-            let responding = observed.sites.replicas.range(places).count();
-            if stated.iter().any(|statement| !statement.service.is_empty()) {
-                return wait(format!("site {name} belongs to a service; waiting for one of its replicas"));
-            }
-            let is_empty = stated.len() == responding && stated.iter().all(|it| it.pods as usize <= responding);
+
+    for (ListedSite { name, addresses }, places) in site.others() {
+        let statements: Vec<_> = observed.sites.stated(places.clone()).collect();
+        if statements.iter().any(|statement| !statement.service.is_empty()) {
+            return Some(Wait::Sites(format!("site {name} belongs to a service; waiting for one of its replicas")));
+        }
+
+        // A pod that does not respond may hold the data of a service, and only a statement tells how many pods exist.
+        let responding = observed.sites.replicas.range(places).count();
+        let all_have_statements = !statements.is_empty() && statements.len() == responding;
+        let all_pods_respond = statements.iter().all(|statement| statement.pods as usize <= responding);
+        if !all_have_statements || !all_pods_respond {
             let at = addresses.join(", ");
             let why = "so that no second service is founded";
-            wait(format!("waiting until site {name} shows at {at} that it has no data, {why}"))
-                .filter(|_| stated.is_empty() || !is_empty)
-        })
-        .or_else(|| not_reached(service, observed, None).filter(|_| site.sites.len() > 1))
+            return Some(Wait::Sites(format!("waiting until site {name} shows at {at} that it has no data, {why}")));
+        }
+    }
+
+    let is_only_site = site.sites.len() == 1;
+    if is_only_site {
+        return None;
+    }
+    wait_until_reached(service, observed, None)
 }
 
 /// Returns the reason why a resource must not take the genesis from another site's replica yet. That replica may be the
 /// only one, and its site may be rebuilt at once. It must then learn of the service from this site's statement.
 pub(super) fn before_joining(observed: &Observed, id: ServiceId) -> Option<Wait> {
-    let is_known = is_announced(observed, |statement| statement.service == id.to_string());
-    (!is_known)
-        .then(|| Wait::Sites("waiting until the local replicas show the service that this site joins".to_owned()))
+    if is_announced(observed, |statement| statement.service == id.to_string()) {
+        return None;
+    }
+    Some(Wait::Sites("waiting until the local replicas show the service that this site joins".to_owned()))
 }
 
 /// Returns the other sites that have voters. A voter's site is known while it responds.
@@ -207,94 +304,152 @@ fn voting_sites<'a>(
     observed: &'a Observed,
 ) -> impl Iterator<Item = (&'a ListedSite, Range<usize>)> {
     let configuration = observed.members(genesis).configuration;
-    let voters: Vec<usize> = configuration.voters().values().filter_map(|id| observed.place_of(*id)).collect();
-    site.others().filter(move |(_, places)| voters.iter().any(|place| places.contains(place)))
+    let voter_places: Vec<usize> = configuration.voters().values().filter_map(|id| observed.place_of(*id)).collect();
+    site.others().filter(move |(_, places)| voter_places.iter().any(|place| places.contains(place)))
 }
 
 /// Returns true if this site asks for the turn to restart a voter, or holds it.
 ///
 /// A site that only asks gives way to those before it in the list. It holds the turn until all its voters are back.
 fn wants_turn(service: &Service, site: &Site, genesis: &Genesis, observed: &Observed, decision: &Decision) -> bool {
-    let proven = observed.pods.iter().filter(|(ordinal, pod)| pod.stable && observed.is_ready(**ordinal, genesis));
-    let asks = match decision {
+    let (own_voters, _) = observed.own_members(service, genesis);
+    let stable_voters =
+        observed.pods.iter().filter(|(ordinal, pod)| pod.stable && observed.is_ready(**ordinal, genesis)).count();
+    let holds_turn = stable_voters < own_voters;
+    if holds_turn {
+        return true;
+    }
+
+    let asks_for_turn = match decision {
         Decision::Act(action) => action.is_rollout_step(),
-        other => matches!(other, Decision::Wait(Wait::Turn(_))),
+        Decision::Wait(wait) => matches!(wait, Wait::Turn(_)),
+        Decision::Refuse(_) | Decision::Converged => false,
     };
-    let gives_way = voting_sites(site, genesis, observed)
-        .any(|(other, places)| site.is_after(&other.name) && observed.sites.stated(places).any(|it| it.restarting));
-    proven.count() < observed.own_members(service, genesis).0 || (asks && !gives_way)
+    let earlier_site_wants_turn = voting_sites(site, genesis, observed)
+        .filter(|(other, _)| site.is_after(&other.name))
+        .any(|(_, places)| observed.sites.stated(places).any(|statement| statement.restarting));
+    asks_for_turn && !earlier_site_wants_turn
 }
 
 /// Returns the reason why this site must not restart a ready voter now, although all voters are ready.
 pub(super) fn before_restart(service: &Service, genesis: &Genesis, observed: &Observed) -> Option<Wait> {
-    let others: Vec<_> = voting_sites(service.site.as_ref()?, genesis, observed).collect();
-    let is_idle = |place: &usize| observed.sites.stated(*place..place + 1).any(|statement| !statement.restarting);
-    let busy = others.iter().find(|(_, places)| !observed.sites.replicas.range(places.clone()).all(|it| is_idle(it.0)));
-    if let Some((ListedSite { name, .. }, _)) = busy {
-        return Some(Wait::Turn(format!("the operator of site {name} has finished its restarts")));
+    let site = service.site.as_ref()?;
+    let others: Vec<_> = voting_sites(site, genesis, observed).collect();
+    if others.is_empty() {
+        return None;
     }
-    let has_turn = others.is_empty() || is_announced(observed, |statement| statement.restarting);
-    (!has_turn).then(|| Wait::Turn("the other sites know of this restart".to_owned()))
+
+    for (ListedSite { name, .. }, places) in others {
+        for (place, _) in observed.sites.replicas.range(places) {
+            // A replica without a statement does not rule out that its operator is restarting a voter.
+            let is_idle = observed.sites.stated_at(*place).is_some_and(|statement| !statement.restarting);
+            if !is_idle {
+                return Some(Wait::Turn(format!("the operator of site {name} has finished its restarts")));
+            }
+        }
+    }
+
+    // The local statements were read before the remote ones. If they already ask for the turn, a site that asks later
+    // is certain to see them.
+    if !is_announced(observed, |statement| statement.restarting) {
+        return Some(Wait::Turn("the other sites know of this restart".to_owned()));
+    }
+    None
 }
 
 /// Returns the wait for the voters of other sites that are not ready.
 pub(super) fn absent_voters(service: &Service, genesis: &Genesis, observed: &Observed) -> Option<Wait> {
     let configuration = observed.members(genesis).configuration;
-    let is_ready = |id| observed.place_of(id).is_some_and(|place| observed.is_ready(place, genesis));
-    let absent = configuration.voters().iter().filter(|(_, id)| !is_ready(**id) && !observed.manages(service, **id));
-    let absent = names(absent.map(|(slot, id)| observed.last_pod_name(service, *id).unwrap_or(slot.to_string())));
-    (!absent.is_empty()).then(|| Wait::Turn(format!("{absent} is ready")))
+    let mut absent = Vec::new();
+    for (slot, id) in configuration.voters() {
+        let is_ready = observed.place_of(*id).is_some_and(|place| observed.is_ready(place, genesis));
+        if !is_ready && !observed.manages(service, *id) {
+            absent.push(observed.last_pod_name(service, *id).unwrap_or(slot.to_string()));
+        }
+    }
+
+    let absent = names(absent.into_iter());
+    if absent.is_empty() {
+        return None;
+    }
+    Some(Wait::Turn(format!("{absent} is ready")))
 }
 
 /// Returns the reason why this site must not change its members: no other site has reached the replica `newcomer`, or
 /// else any of this site's replicas.
-pub(super) fn unreached(
+pub(super) fn before_changing_members(
     service: &Service,
     genesis: &Genesis,
     observed: &Observed,
     newcomer: Option<ReplicaId>,
 ) -> Option<Wait> {
-    let voters = observed.members(genesis).configuration.voters().len();
-    not_reached(service, observed, newcomer).filter(|_| observed.own_members(service, genesis).0 < voters)
-}
-
-fn not_reached(service: &Service, observed: &Observed, newcomer: Option<ReplicaId>) -> Option<Wait> {
-    let addresses = service.site.as_ref()?.own_addresses();
-    let is_reached = |id: ReplicaId| observed.sites.stated_elsewhere().any(|it| it.reached.contains(&id.to_string()));
-    let ours: Vec<_> = observed.replicas().filter(|(_, it)| newcomer.is_none_or(|id| id == it.id)).collect();
-    if ours.iter().any(|(_, replica)| is_reached(replica.id)) {
+    let all_voters = observed.members(genesis).configuration.voters().len();
+    let (own_voters, _) = observed.own_members(service, genesis);
+    // A site that has all the votes does not depend on another site to confirm its addresses.
+    if own_voters >= all_voters {
         return None;
     }
-    let ordinal = ours.first().map_or(0, |(ordinal, _)| *ordinal);
-    let (pod, address) = (service.pod_name(ordinal), addresses.get(ordinal).map_or("its address", String::as_str));
+    wait_until_reached(service, observed, newcomer)
+}
+
+/// Returns a wait until another site states that it has reached `newcomer`, or any local replica if that is `None`.
+/// This shows that the listed addresses lead to this cluster, and not to another one with the same manifest.
+fn wait_until_reached(service: &Service, observed: &Observed, newcomer: Option<ReplicaId>) -> Option<Wait> {
+    let site = service.site.as_ref()?;
+    let candidates: Vec<_> = match newcomer {
+        Some(id) => observed.replicas().filter(|(_, replica)| replica.id == id).collect(),
+        None => observed.replicas().collect(),
+    };
+    for (_, replica) in &candidates {
+        let id = replica.id.to_string();
+        if observed.sites.stated_elsewhere().any(|statement| statement.reached.contains(&id)) {
+            return None;
+        }
+    }
+
+    // Any candidate would end the wait. The message names the first.
+    let ordinal = candidates.first().map_or(0, |(ordinal, _)| *ordinal);
+    let pod = service.pod_name(ordinal);
+    let address = site.own_addresses().get(ordinal).map_or("its address", String::as_str);
     Some(Wait::Sites(format!("waiting until the operator of another site reaches {pod} at {address}")))
 }
 
 /// Returns the number of voters that the site with these places asks for, if that is known.
 pub fn wanted(service: &Service, observed: &Observed, places: Range<usize>) -> Option<usize> {
-    if places.contains(&0) {
+    let is_this_site = places.contains(&0);
+    if is_this_site {
         return Some(service.replicas);
     }
+
     let mut stated = observed.sites.stated(places.clone()).map(|statement| statement.voters as usize);
-    let Some(first) = stated.next() else {
-        // A site that has left has no replica through which it could say so.
-        let (listed, _) = service.site.as_ref()?.all().find(|(_, known)| *known == places)?;
-        return service.status.sites.iter().any(|it| it.name == listed.name && it.leaving).then_some(0);
-    };
-    stated.all(|other| other == first).then_some(first)
+    if let Some(first) = stated.next() {
+        // The replicas of a site differ while its operator is updating their statements.
+        let all_agree = stated.all(|other| other == first);
+        return all_agree.then_some(first);
+    }
+
+    // A site that has left has no replica through which it could say so.
+    let site = service.site.as_ref()?;
+    let (listed, _) = site.all().find(|(_, listed_places)| *listed_places == places)?;
+    let was_leaving = service.status.sites.iter().any(|status| status.name == listed.name && status.leaving);
+    was_leaving.then_some(0)
 }
 
 /// Returns the number of voters that all sites ask for together, or the reason why they must not scale.
 pub(super) fn target(service: &Service, site: &Site, observed: &Observed) -> Result<usize, Wait> {
-    let asked = site.all().map(|(ListedSite { name, .. }, places)| {
-        let unknown = format!("scaling waits until site {name} responds, or is removed from spec.site.sites");
-        wanted(service, observed, places).ok_or(Wait::Sites(unknown))
-    });
-    let sum = asked.sum::<Result<usize, Wait>>()?;
+    let mut sum = 0;
+    for (ListedSite { name, .. }, places) in site.all() {
+        let Some(voters) = wanted(service, observed, places) else {
+            let message = format!("scaling waits until site {name} responds, or is removed from spec.site.sites");
+            return Err(Wait::Sites(message));
+        };
+        sum += voters;
+    }
+
     if service.fault_model.sizes().contains(&sum) {
         return Ok(sum);
     }
-    let sizes = if service.is_sovereign() { "4, 7 or 10" } else { "1, 3, 5 or 7" };
+    let sizes = if service.is_byzantine_site() { "4, 7 or 10" } else { "1, 3, 5 or 7" };
     Err(Wait::Sites(format!(
         "the sites ask for {sum} voters together, so the present ones stay; make the sum {sizes}, or set \
          spec.site.leaving at the site that hands over its votes"
@@ -303,18 +458,29 @@ pub(super) fn target(service: &Service, site: &Site, observed: &Observed) -> Res
 
 /// Returns the reason why a standby must not be promoted for the sake of scaling.
 pub(super) fn before_growing(service: &Service, genesis: &Genesis, observed: &Observed) -> Option<Wait> {
-    let target = match target(service, service.site.as_ref()?, observed) {
+    let site = service.site.as_ref()?;
+    let target = match target(service, site, observed) {
         Ok(target) => target,
         Err(wait) => return Some(wait),
     };
     let configuration = observed.members(genesis).configuration;
     let voters = configuration.voters().len();
-    let is_close = |id: &&ReplicaId| observed.everywhere().any(|(_, it)| it.id == **id && it.caught_up);
+
     // Two voters need both of them for a quorum, so the service passes that size quickly.
-    if voters == 1 && target > 1 && configuration.standbys().values().filter(is_close).count() < 2 {
-        return Some(Wait::Sites("waiting until a second new replica has caught up".to_owned()));
+    if voters == 1 && target > 1 {
+        let has_caught_up =
+            |id: ReplicaId| observed.everywhere().any(|(_, replica)| replica.id == id && replica.caught_up);
+        let caught_up_standbys = configuration.standbys().values().filter(|id| has_caught_up(**id)).count();
+        if caught_up_standbys < 2 {
+            return Some(Wait::Sites("waiting until a second new replica has caught up".to_owned()));
+        }
     }
-    (voters > target).then(|| Wait::Sites("waiting until another site has removed a voter".to_owned()))
+
+    // A vote moves between sites by a promotion and then a removal, so a promotion may exceed the target by one.
+    if voters > target {
+        return Some(Wait::Sites("waiting until another site has removed a voter".to_owned()));
+    }
+    None
 }
 
 /// Returns the reason why a surplus voter must not be removed. One that has long been down needs no successor.
@@ -324,30 +490,36 @@ pub(super) fn before_shrinking(
     observed: &Observed,
     is_down: bool,
 ) -> Option<Wait> {
+    let site = service.site.as_ref()?;
+    let target = match target(service, site, observed) {
+        Ok(target) => target,
+        Err(wait) => return Some(wait),
+    };
     let voters = observed.members(genesis).configuration.voters().len();
-    match target(service, service.site.as_ref()?, observed).map(|target| voters.cmp(&target)) {
-        Err(wait) => Some(wait),
-        Ok(Ordering::Less | Ordering::Equal) if !is_down => {
-            Some(Wait::Sites("waiting until another site has promoted the successor of a voter".to_owned()))
-        }
-        Ok(_) => None,
+    if voters <= target && !is_down {
+        return Some(Wait::Sites("waiting until another site has promoted the successor of a voter".to_owned()));
     }
+    None
 }
 
 /// Returns true if the pod at this place is not being scaled away.
 pub(super) fn stays(service: &Service, observed: &Observed, place: usize) -> bool {
-    let first = place - place % REMOTE;
-    wanted(service, observed, first..first + REMOTE).is_some_and(|voters| place - first < voters)
+    let ordinal = place % REMOTE;
+    let first_place = place - ordinal;
+    let site_places = first_place..first_place + REMOTE;
+    wanted(service, observed, site_places).is_some_and(|voters| ordinal < voters)
 }
 
 /// Returns true if nothing is left of a site that is leaving. The status decides, because no replica may respond.
 pub(super) fn has_left(service: &Service, observed: &Observed) -> bool {
-    let is_local = |pod: &Option<String>| pod.as_ref().is_some_and(|pod| site_of(pod).is_none());
-    service.is_leaving()
-        && service.recorded.is_some()
-        && observed.pods.is_empty()
-        && observed.claims.values().all(|claim| claim.service.is_none())
-        && !service.status.members.iter().any(|member| is_local(&member.pod))
+    if !service.is_leaving() || service.recorded.is_none() {
+        return false;
+    }
+    let has_pods = !observed.pods.is_empty();
+    let has_data = observed.claims.values().any(|claim| claim.service.is_some());
+    let mut member_pods = service.status.members.iter().filter_map(|member| member.pod.as_deref());
+    let has_members = member_pods.any(|pod| site_of(pod).is_none());
+    !has_pods && !has_data && !has_members
 }
 
 /// Returns true if every local replica shows a statement with this property. One of an earlier release shows none,

@@ -18,6 +18,7 @@ pub fn next(observed: &Observed) -> Decision {
     if let Some(refusal) = volumes::deleting_claims(observed) {
         return Decision::Refuse(refusal);
     }
-    let pods: Vec<_> = observed.pods.iter().map(|(at, pod)| (*at, readiness::is_stuck_terminating(pod))).collect();
+    let pods: Vec<_> =
+        observed.pods.iter().map(|(ordinal, pod)| (*ordinal, readiness::is_stuck_terminating(pod))).collect();
     Decision::Wait(if pods.is_empty() { Wait::Stopped } else { Wait::Stopping(pods) })
 }

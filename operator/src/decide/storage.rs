@@ -11,17 +11,24 @@ use crate::model::validate::Service;
 /// Returns the next deletion: first the StatefulSet, which would recreate the claims, and then the claims.
 pub fn reset(service: &Service, observed: &Observed) -> Option<Decision> {
     let has_run = observed.pods.values().any(|pod| pod.replica.is_some());
-    if service.recorded.is_some() || (service.adopt.is_some() && service.restore.is_none()) || has_run {
+    // Together with `spec.restore`, `spec.serviceId` does not promise that volumes exist.
+    let expects_volumes = service.adopt.is_some() && service.restore.is_none();
+    if service.recorded.is_some() || expects_volumes || has_run {
         return None;
     }
+
     let Some(set) = observed.stateful_set() else {
         let claims = observed.claims.iter().filter(|(_, claim)| !claim.terminating);
         let claims: Vec<_> =
             claims.filter_map(|(ordinal, claim)| Some((*ordinal, claim.uid.clone(), claim.vacant.clone()?))).collect();
         return (!claims.is_empty()).then_some(Decision::Act(Action::DeleteVacantClaims { claims }));
     };
-    let differs = ClaimTemplate::read(set).is_some_and(|template| !template.was_built_for(service));
+
+    let is_template_outdated = ClaimTemplate::read(set).is_some_and(|template| !template.was_built_for(service));
     let all_vacant = observed.claims.values().all(|claim| claim.vacant.is_some());
-    let uid = set.metadata.uid.clone().filter(|_| differs && all_vacant)?;
+    if !is_template_outdated || !all_vacant {
+        return None;
+    }
+    let uid = set.metadata.uid.clone()?;
     Some(Decision::Act(Action::DeleteStatefulSet { uid }))
 }

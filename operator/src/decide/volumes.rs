@@ -36,16 +36,21 @@ pub fn foreign(service: &Service, observed: &Observed) -> Option<Refusal> {
     };
     let adopt = service_to_adopt(service, observed);
     let ours = genesis.map(|genesis| genesis.service).or(adopt);
-    let claims = observed.claims.iter().filter(|(ordinal, claim)| **ordinal >= running && !claim.terminating);
-    let found: Vec<_> = claims
+    let unstarted = observed.claims.range(running..).filter(|(_, claim)| !claim.terminating);
+    let found: Vec<_> = unstarted
         .filter_map(|(ordinal, claim)| Some((*ordinal, claim.service?)))
         .filter(|(_, found)| Some(*found) != ours)
         .collect();
+    if found.is_empty() {
+        return None;
+    }
+
     match (genesis, adopt) {
-        _ if found.is_empty() => None,
         (Some(_), _) => {
-            let next: Vec<_> = found.into_iter().filter(|(ordinal, _)| *ordinal < size(service, observed)).collect();
-            (!next.is_empty()).then_some(Refusal::ForeignVolume { found: next })
+            // A foreign volume does no harm to a running service until the StatefulSet grows to its ordinal.
+            let next_size = size(service, observed);
+            let found: Vec<_> = found.into_iter().filter(|(ordinal, _)| *ordinal < next_size).collect();
+            (!found.is_empty()).then_some(Refusal::ForeignVolume { found })
         }
         (None, None) => Some(Refusal::VolumesFromAnotherService { found }),
         (None, Some(wanted)) => Some(Refusal::AdoptsAnother { wanted, found }),
@@ -54,21 +59,26 @@ pub fn foreign(service: &Service, observed: &Observed) -> Option<Refusal> {
 
 /// Refuses if two pods report the same identity, which means that a volume was cloned.
 pub fn cloned(observed: &Observed) -> Option<Refusal> {
-    let mut first_pod = BTreeMap::new();
-    observed.replicas().find_map(|(ordinal, replica)| {
-        let first = *first_pod.entry(replica.id).or_insert(ordinal);
-        (first != ordinal).then_some(Refusal::ClonedVolume { pods: [first, ordinal], replica: replica.id })
-    })
+    let mut pod_by_identity = BTreeMap::new();
+    for (ordinal, replica) in observed.replicas() {
+        if let Some(first) = pod_by_identity.insert(replica.id, ordinal) {
+            return Some(Refusal::ClonedVolume { pods: [first, ordinal], replica: replica.id });
+        }
+    }
+    None
 }
 
 /// Returns the removed replicas that run in pods within `spec.replicas`.
 pub fn removed(service: &Service, genesis: &Genesis, observed: &Observed) -> impl Iterator<Item = (usize, ReplicaId)> {
-    let gone = observed.members(genesis).configuration.removed().clone();
-    let stays = observed.pods.iter().filter(|(ordinal, pod)| **ordinal < service.replicas && !pod.terminating);
-    // A removed replica of a Byzantine service destroys its key, and then cannot start again.
-    let identify = |ordinal| observed.replica(ordinal).map(|it| it.id).or_else(|| observed.recorded_identity(ordinal));
-    let identified = stays.filter_map(move |(ordinal, _)| Some((*ordinal, identify(*ordinal)?)));
-    identified.filter(move |(_, id)| gone.values().any(|gone| gone == id))
+    let removed = observed.members(genesis).configuration.removed().clone();
+    let staying = observed.pods.iter().filter(|(ordinal, pod)| **ordinal < service.replicas && !pod.terminating);
+    let identify = |ordinal| match observed.replica(ordinal) {
+        Some(replica) => Some(replica.id),
+        // A removed replica of a Byzantine service destroys its key, and then cannot start again.
+        None => observed.recorded_identity(ordinal),
+    };
+    let identified = staying.filter_map(move |(ordinal, _)| Some((*ordinal, identify(*ordinal)?)));
+    identified.filter(move |(_, id)| removed.values().any(|removed_id| removed_id == id))
 }
 
 /// Returns true if the volume of a removed replica is marked with this service or that replica, or is empty. Otherwise
@@ -83,10 +93,10 @@ pub fn is_known(genesis: &Genesis, observed: &Observed, ordinal: usize) -> bool 
 /// Returns the cause, outage and duration if this ordinal's volume is stranded. A volume is not stranded while its
 /// replica responds or the leader is connected to it.
 fn lost<'a>(service: &Service, observed: &'a Observed, ordinal: usize) -> Option<(&'a Cause, &'a Outage, Duration)> {
-    let pod = observed
-        .pods
-        .get(&ordinal)
-        .filter(|pod| pod.replica.is_none() && !is_connected_to_leader(service, observed, ordinal))?;
+    let pod = observed.pods.get(&ordinal)?;
+    if pod.replica.is_some() || is_connected_to_leader(service, observed, ordinal) {
+        return None;
+    }
     let stranded = pod.stranded.as_ref()?;
     match &stranded.verdict {
         Verdict::Lost { outage, lasted } => Some((&stranded.cause, outage, *lasted)),
@@ -99,13 +109,21 @@ fn lost<'a>(service: &Service, observed: &'a Observed, ordinal: usize) -> Option
 /// A claim carries one only while its volume is stranded and `replaceAfter` is set, so the countdown always starts from
 /// zero. A claim with a leftover replacement intent is included too, because the update clears that intent.
 pub fn outages(service: &Service, observed: &Observed) -> Vec<(usize, Option<Outage>)> {
-    // Leave a claim alone once its replacement has deleted it.
-    let open = |claim: &Claim| !(claim.terminating && claim.replacing.is_some());
-    let update = |(ordinal, claim): (&usize, &Claim)| {
-        let wanted = service.replace_after.and_then(|_| lost(service, observed, *ordinal)).map(|(_, outage, _)| outage);
-        (wanted != claim.outage.as_ref() || claim.replacing.is_some()).then(|| (*ordinal, wanted.cloned()))
-    };
-    observed.claims.iter().filter(|(_, claim)| open(claim)).filter_map(update).collect()
+    let mut updates = Vec::new();
+    for (ordinal, claim) in &observed.claims {
+        // Leave a claim alone once its replacement has deleted it.
+        if claim.terminating && claim.replacing.is_some() {
+            continue;
+        }
+        let outage = match service.replace_after {
+            Some(_) => lost(service, observed, *ordinal).map(|(_, outage, _)| outage),
+            None => None,
+        };
+        if outage != claim.outage.as_ref() || claim.replacing.is_some() {
+            updates.push((*ordinal, outage.cloned()));
+        }
+    }
+    updates
 }
 
 /// Replaces a volume that holds a removed replica, is stranded, or is half replaced. Requires a ready quorum that does
@@ -119,14 +137,20 @@ pub fn replace_unusable(
     if blocker(genesis, observed).is_some() {
         return None;
     }
-    let removed = removed(service, genesis, observed).find(|(ordinal, _)| is_known(genesis, observed, *ordinal));
+
+    let known_removed = removed(service, genesis, observed).find(|(ordinal, _)| is_known(genesis, observed, *ordinal));
+    if let Some((ordinal, _)) = known_removed {
+        return Some(replace(observed, (ordinal, ReplaceReason::Removed)));
+    }
+
     let quorum = observed.members(genesis).configuration.quorum();
-    let spare = |ordinal: usize| observed.ready_places(genesis).filter(|other| *other != ordinal).count() >= quorum;
-    let unusable = removed
-        .map(|(ordinal, _)| (ordinal, ReplaceReason::Removed))
-        .or_else(|| interrupted(service, observed, history, spare))
-        .or_else(|| expired(service, observed, history, |ordinal| may_delete(service, genesis, observed, ordinal)))?;
-    Some(replace(observed, unusable))
+    let can_spare = |ordinal: usize| observed.ready_places(genesis).filter(|other| *other != ordinal).count() >= quorum;
+    if let Some(half_replaced) = interrupted(service, observed, history, can_spare) {
+        return Some(replace(observed, half_replaced));
+    }
+
+    let stranded = expired(service, observed, history, |ordinal| may_delete(service, genesis, observed, ordinal))?;
+    Some(replace(observed, stranded))
 }
 
 /// Replaces a stranded volume before bootstrap, unless it may hold an earlier service.
@@ -139,7 +163,8 @@ pub fn replace_before_bootstrap(service: &Service, observed: &Observed, history:
 /// being deleted. If the volume turns out to hold a service, its pod and data stay until an administrator intervenes.
 pub fn resume_before_bootstrap(service: &Service, observed: &Observed, history: &History) -> Option<Decision> {
     let is_empty = |ordinal: usize| observed.replica(ordinal).is_none_or(|replica| replica.service.is_none());
-    Some(replace(observed, interrupted(service, observed, history, is_empty)?))
+    let half_replaced = interrupted(service, observed, history, is_empty)?;
+    Some(replace(observed, half_replaced))
 }
 
 /// Returns true if the volume cannot hold data: the service is not bootstrapped, and the claim was created for this
@@ -161,15 +186,19 @@ fn expired(
     history: &History,
     may_delete: impl Fn(usize) -> bool,
 ) -> Option<(usize, ReplaceReason)> {
-    let after = service.replace_after?;
-    observed.pods.keys().find_map(|ordinal| {
-        let (cause, outage, lasted) = lost(service, observed, *ordinal)?;
-        let recorded = observed.claims.get(ordinal).is_some_and(|claim| claim.outage.as_ref() == Some(outage));
-        let due = recorded && lasted >= after && is_down(service, observed, history, *ordinal);
-        (due && may_delete(*ordinal)).then(|| (*ordinal, ReplaceReason::Stranded(cause.clone())))
-    })
+    let replace_after = service.replace_after?;
+    for &ordinal in observed.pods.keys() {
+        let Some((cause, outage, lasted)) = lost(service, observed, ordinal) else { continue };
+        let is_recorded = observed.claims.get(&ordinal).is_some_and(|claim| claim.outage.as_ref() == Some(outage));
+        let has_expired = is_recorded && lasted >= replace_after;
+        if has_expired && is_down(service, observed, history, ordinal) && may_delete(ordinal) {
+            return Some((ordinal, ReplaceReason::Stranded(cause.clone())));
+        }
+    }
+    None
 }
 
+/// Returns the action that deletes the pod of this ordinal, and its claim unless an interrupted replacement has.
 fn replace(observed: &Observed, (ordinal, why): (usize, ReplaceReason)) -> Decision {
     let pod = observed.pods[&ordinal].uid.clone();
     let claim = match why {
@@ -186,39 +215,49 @@ fn replace(observed: &Observed, (ordinal, why): (usize, ReplaceReason)) -> Decis
 /// One lost voter is replaced completely before the next volume is deleted, even if the quorum could spare both.
 fn may_delete(service: &Service, genesis: &Genesis, observed: &Observed, ordinal: usize) -> bool {
     let configuration = observed.members(genesis).configuration;
-    let marked = |at: usize| observed.claims.get(&at).is_some_and(|claim| claim.service == Some(genesis.service));
-    let at = |id: &ReplicaId| last_known_pod(service, observed, *id);
-    // The volume holds no voter.
-    if !marked(ordinal) || configuration.standbys().values().any(|id| at(id) == Some(ordinal)) {
+    let is_marked = |pod: usize| observed.claims.get(&pod).is_some_and(|claim| claim.service == Some(genesis.service));
+    let pod_of = |id: &ReplicaId| last_known_pod(service, observed, *id);
+    let standby_pods: Vec<Option<usize>> = configuration.standbys().values().map(pod_of).collect();
+
+    let holds_no_voter = !is_marked(ordinal) || standby_pods.contains(&Some(ordinal));
+    if holds_no_voter {
         return true;
     }
-    // The last known pods of the voters that do not respond.
-    let absent: Vec<Option<usize>> = configuration
+
+    // A claim that is being deleted counts as lost, even if its replica still responds.
+    if observed.claims.iter().any(|(other, claim)| *other != ordinal && claim.terminating) {
+        return false;
+    }
+    // A retired member has effectively lost its volume too.
+    if observed.replicas().any(|(_, replica)| replica.retired && configuration.slot_of(replica.id).is_some()) {
+        return false;
+    }
+
+    // Each other voter that does not respond must still have its own volume.
+    let absent_voter_pods: Vec<Option<usize>> = configuration
         .voters()
         .values()
         .filter(|id| observed.pod_of(**id).is_none() && observed.manages(service, **id))
-        .map(at)
+        .map(pod_of)
         .collect();
-    let is_intact = |at: usize| marked(at) && observed.replica(at).is_none();
-    // A claim that is being deleted counts as lost, even if its replica still responds.
-    let deleting = observed.claims.iter().any(|(at, claim)| *at != ordinal && claim.terminating);
-    let elsewhere = || absent.iter().flatten().filter(|at| **at != ordinal);
-    // A retired member has effectively lost its volume too.
-    let retired =
-        observed.replicas().any(|(_, replica)| replica.retired && configuration.slot_of(replica.id).is_some());
-    // Two voters with the same pod are a lost voter and its replacement.
-    let distinct = elsewhere().collect::<BTreeSet<_>>().len() == elsewhere().count();
+    let mut seen_pods = BTreeSet::new();
+    for pod in absent_voter_pods.iter().flatten().copied().filter(|pod| *pod != ordinal) {
+        // Two voters with the same pod are a lost voter and its replacement.
+        let is_shared = !seen_pods.insert(pod);
+        // A pod that responds does so as another replica, so the voter's data is gone.
+        let is_intact = is_marked(pod) && observed.replica(pod).is_none();
+        // A standby in a voter's pod is replacing that voter. One in another pod was added for scaling, and must not
+        // block this deletion: it is not promoted while a voter is unreachable.
+        let may_be_replaced = standby_pods.contains(&Some(pod)) || standby_pods.contains(&None);
+        if is_shared || !is_intact || may_be_replaced {
+            return false;
+        }
+    }
+
     // A voter whose pod is unknown may be the one on this volume, unless another voter is known to be.
-    let unlocated = absent.iter().filter(|at| at.is_none()).count();
-    let here = absent.contains(&Some(ordinal));
-    // A standby in a voter's pod is replacing that voter. One in another pod was added for scaling, and must not block
-    // this deletion: it is not promoted while a voter is unreachable.
-    let replaced = |pod: usize| configuration.standbys().values().any(|id| at(id).is_none_or(|at| at == pod));
-    !deleting
-        && !retired
-        && distinct
-        && elsewhere().all(|at| is_intact(*at) && !replaced(*at))
-        && unlocated <= usize::from(!here)
+    let unlocated = absent_voter_pods.iter().filter(|pod| pod.is_none()).count();
+    let unlocated_max = if absent_voter_pods.contains(&Some(ordinal)) { 0 } else { 1 };
+    unlocated <= unlocated_max
 }
 
 /// Finds a replacement that was interrupted after deleting the claim, and whose pod the service can `spare`.
@@ -230,33 +269,50 @@ fn interrupted(
     history: &History,
     spare: impl Fn(usize) -> bool,
 ) -> Option<(usize, ReplaceReason)> {
-    observed.claims.iter().filter(|(_, claim)| claim.terminating).find_map(|(ordinal, claim)| {
-        let pod = observed.pods.get(ordinal).filter(|pod| claim.replacing.as_ref() == Some(&pod.uid))?;
+    for (&ordinal, claim) in &observed.claims {
+        let Some(pod) = observed.pods.get(&ordinal) else { continue };
+        let is_half_replaced = claim.terminating && claim.replacing.as_ref() == Some(&pod.uid);
+        if !is_half_replaced {
+            continue;
+        }
+
+        // An unreachable node never confirms a deletion. Any other pod that is terminating goes by itself.
         let responds = pod.replica.is_some();
         let force = !responds && pod.stranded.as_ref().is_some_and(|stranded| stranded.cause.is_bound());
-        let terminates = pod.terminating && !force;
-        let due = spare(*ordinal) && !terminates && (responds || is_down(service, observed, history, *ordinal));
-        due.then_some((*ordinal, ReplaceReason::Interrupted { force }))
-    })
+        if pod.terminating && !force {
+            continue;
+        }
+        if spare(ordinal) && (responds || is_down(service, observed, history, ordinal)) {
+            return Some((ordinal, ReplaceReason::Interrupted { force }));
+        }
+    }
+    None
 }
 
 /// Deletes the unused claims of removed replicas. A removed replica cannot rejoin, so its volume would obstruct the
 /// next scale-up.
 pub fn delete_unused(service: &Service, genesis: &Genesis, observed: &Observed) -> Option<Decision> {
-    let claims = unused(service, genesis, observed);
-    let of_removed = |ordinal: &usize| !may_run_a_member(service, genesis, observed, *ordinal);
-    let claims: Vec<_> =
-        claims.filter(of_removed).map(|ordinal| (ordinal, observed.claims[&ordinal].uid.clone())).collect();
+    let claims: Vec<_> = unused(service, genesis, observed)
+        .filter(|ordinal| !may_run_a_member(service, genesis, observed, *ordinal))
+        .map(|ordinal| (ordinal, observed.claims[&ordinal].uid.clone()))
+        .collect();
     (!claims.is_empty()).then_some(Decision::Act(Action::DeleteClaims { claims }))
 }
 
 /// Returns the claims beyond the StatefulSet's size that have no pod and are marked with this service.
 pub fn unused(service: &Service, genesis: &Genesis, observed: &Observed) -> impl Iterator<Item = usize> {
-    let beyond = observed.size.map_or(usize::MAX, |size| size.max(service.replicas));
-    let free = |ordinal: &usize| !observed.pods.contains_key(ordinal) && !observed.foreign_pods.contains_key(ordinal);
-    let marked = |claim: &Claim| !claim.terminating && claim.service == Some(genesis.service);
-    let claims = observed.claims.range(beyond..).filter(move |(ordinal, claim)| marked(claim) && free(ordinal));
-    claims.map(|(ordinal, _)| *ordinal)
+    let first_unused = match observed.size {
+        Some(size) => size.max(service.replicas),
+        // Without a StatefulSet, no claim counts as unused.
+        None => usize::MAX,
+    };
+    let has_pod = |ordinal: &usize| observed.pods.contains_key(ordinal) || observed.foreign_pods.contains_key(ordinal);
+    let is_marked = |claim: &Claim| !claim.terminating && claim.service == Some(genesis.service);
+    observed
+        .claims
+        .range(first_unused..)
+        .filter(move |(ordinal, claim)| is_marked(claim) && !has_pod(ordinal))
+        .map(|(ordinal, _)| *ordinal)
 }
 
 /// Refuses while a claim is being deleted under a running pod.
@@ -280,18 +336,26 @@ pub fn fix_owners(service: &Service, observed: &Observed, history: &History, dec
 
 /// Returns an action that grows claims, or `decision` if none needs to grow now.
 pub fn grow(service: &Service, observed: &Observed, decision: Decision) -> Decision {
-    let grows = match &decision {
+    let may_grow = match &decision {
         Decision::Refuse(Refusal::VolumeBeingDeleted { .. }) | Decision::Wait(_) | Decision::Converged => {
             service.recorded.is_some()
         }
         // With any other refusal, the volumes may belong to someone else.
         Decision::Refuse(_) | Decision::Act(_) => false,
     };
+    if !may_grow {
+        return decision;
+    }
+
     // Kubernetes rejects the expansion of an unbound claim.
-    let open = |claim: &Claim| !claim.terminating && claim.capacity.is_some();
-    let small = |claim: &Claim| open(claim) && claim.request.is_some_and(|request| request < service.size_bytes);
-    let claims: Vec<usize> =
-        observed.claims.iter().filter(|(_, claim)| grows && small(claim)).map(|(ordinal, _)| *ordinal).collect();
+    let can_expand = |claim: &Claim| !claim.terminating && claim.capacity.is_some();
+    let is_too_small = |claim: &Claim| claim.request.is_some_and(|request| request < service.size_bytes);
+    let claims: Vec<usize> = observed
+        .claims
+        .iter()
+        .filter(|(_, claim)| can_expand(claim) && is_too_small(claim))
+        .map(|(ordinal, _)| *ordinal)
+        .collect();
     if claims.is_empty() {
         decision
     } else {
@@ -305,28 +369,39 @@ pub fn grow(service: &Service, observed: &Observed, decision: Decision) -> Decis
 /// StatefulSet never owns one, because deleting the StatefulSet must not delete data. A claim that is kept
 /// must also be protected from pruning, which the same patch does.
 fn wrong_owners(service: &Service, observed: &Observed) -> Vec<(usize, Vec<String>)> {
-    let (resource, owned) = (&service.owner.uid, !service.keep_volumes);
-    let recorded = service.recorded.as_ref().map(|genesis| genesis.service);
     // A StatefulSet of an earlier release adds itself back as an owner until its retention policy is updated.
     let spec = observed.stateful_set().and_then(|set| set.spec.as_ref());
     let policy = spec.and_then(|spec| spec.persistent_volume_claim_retention_policy.as_ref());
     if policy.is_some_and(|policy| policy.when_deleted.as_deref() == Some("Delete")) {
         return vec![];
     }
-    let is_ours = |ordinal: usize, claim: &Claim| match claim.service {
-        Some(found) => Some(found) == recorded,
-        None => observed.replica(ordinal).is_some_and(|replica| replica.service.is_none()),
-    };
-    let wrong = |(ordinal, claim): (&usize, &Claim)| {
-        let unwanted =
-            |(uid, kind): &(&String, &String)| *kind == Kind::StatefulSet.as_str() || (!owned && *uid == resource);
-        let unwanted: Vec<String> = claim.owners.iter().filter(unwanted).map(|(uid, _)| uid.clone()).collect();
-        let lacks = owned && !claim.owners.contains_key(resource);
-        let wrong = (lacks || !unwanted.is_empty()) && (!owned || is_ours(*ordinal, claim));
-        let unprotected = !owned && claim.prunable && claim.service.is_some() && claim.service == recorded;
-        (wrong || unprotected).then_some((*ordinal, unwanted))
-    };
-    observed.claims.iter().filter(|(_, claim)| !claim.terminating).filter_map(wrong).collect()
+
+    let resource = &service.owner.uid;
+    let recorded = service.recorded.as_ref().map(|genesis| genesis.service);
+    let mut corrections = Vec::new();
+    for (&ordinal, claim) in observed.claims.iter().filter(|(_, claim)| !claim.terminating) {
+        let mut unwanted = Vec::new();
+        for (uid, kind) in &claim.owners {
+            if kind == Kind::StatefulSet.as_str() || (service.keep_volumes && uid == resource) {
+                unwanted.push(uid.clone());
+            }
+        }
+
+        let is_marked_as_ours = claim.service.is_some() && claim.service == recorded;
+        let needs_correction = if service.keep_volumes {
+            let is_unprotected = claim.prunable && is_marked_as_ours;
+            !unwanted.is_empty() || is_unprotected
+        } else {
+            let is_empty =
+                claim.service.is_none() && observed.replica(ordinal).is_some_and(|replica| replica.service.is_none());
+            let has_wrong_owners = !claim.owners.contains_key(resource) || !unwanted.is_empty();
+            has_wrong_owners && (is_marked_as_ours || is_empty)
+        };
+        if needs_correction {
+            corrections.push((ordinal, unwanted));
+        }
+    }
+    corrections
 }
 
 /// Returns the claims within `spec.replicas` whose volumes are still smaller than requested.

@@ -56,9 +56,15 @@ pub struct SecretEpochs {
 impl SecretEpochs {
     /// Returns the new content of the entry, if it should be written.
     pub fn unstored(&self) -> Option<String> {
-        let json = self.proven.as_ref().filter(|it| it.newest() > Epoch::FIRST || self.stored.is_some())?.to_json();
+        let proven = self.proven.as_ref()?;
+        // A service whose membership has never changed needs no entry, but an existing entry is kept correct.
+        if proven.newest() <= Epoch::FIRST && self.stored.is_none() {
+            return None;
+        }
+        let json = proven.to_json();
         let is_storable = !self.is_immutable && json.len() <= EPOCHS_BYTES_MAX;
-        (is_storable && self.stored.as_deref() != Some(json.as_bytes())).then_some(json)
+        let is_stored = self.stored.as_deref() == Some(json.as_bytes());
+        (is_storable && !is_stored).then_some(json)
     }
 }
 
@@ -68,9 +74,11 @@ impl AdminKey {
         let Some(Secret { metadata, data, immutable, .. }) = secret else { return AdminKey::Missing };
         let owners = || metadata.owner_references.iter().flatten().filter(|owner| owner.kind == lockstep_api::KIND);
         let is_owned = owners().any(|owner| owner.uid == service.owner.uid);
-        if metadata.deletion_timestamp.is_some() || (!is_owned && owners().next().is_some()) {
+        let is_owned_by_another = !is_owned && owners().next().is_some();
+        if metadata.deletion_timestamp.is_some() || is_owned_by_another {
             return AdminKey::Leaving;
         }
+
         let entry = |name: &str| Some(data.as_ref()?.get(name)?.0.as_slice());
         let key = entry(ADMIN_KEY_ENTRY).and_then(|pem| SecretKey::from_pem(str::from_utf8(pem).ok()?).ok());
         let Some(key) = key else { return AdminKey::Malformed };
@@ -79,7 +87,7 @@ impl AdminKey {
         let epochs = SecretEpochs { stored, proven: None, is_immutable: *immutable == Some(true) };
         AdminKey::Present(Box::new(KeySecret {
             key,
-            is_of_site: service.is_sovereign(),
+            is_of_site: service.is_byzantine_site(),
             genesis,
             epochs,
             is_owned,
@@ -96,8 +104,11 @@ impl AdminKey {
     /// Returns the admin's credentials, if the Secret holds the admin key of `genesis`.
     pub fn credentials(&self, genesis: &Genesis) -> Option<Credentials> {
         let AdminKey::Present(secret) = self else { return None };
+        if !secret.signs_for(genesis) {
+            return None;
+        }
         let epochs = secret.epochs.proven.clone().unwrap_or_else(|| Epochs::new(genesis));
-        secret.signs_for(genesis).then(|| Credentials::new(genesis.clone(), secret.key.clone()).with_epochs(epochs))
+        Some(Credentials::new(genesis.clone(), secret.key.clone()).with_epochs(epochs))
     }
 }
 

@@ -30,9 +30,10 @@ fn container(pod: &Pod) -> Option<&ContainerStatus> {
 
 /// Returns true if the command has had time to start, and runs without being ready.
 pub fn is_unready(pod: &Pod, now: &Time) -> bool {
-    let started =
-        container(pod).filter(|it| !it.ready).and_then(|it| it.state.as_ref()?.running.as_ref()?.started_at.as_ref());
-    started.is_some_and(|started| started.0 + START_GRACE < now.0)
+    let Some(container) = container(pod) else { return false };
+    let running = container.state.as_ref().and_then(|state| state.running.as_ref());
+    let Some(started) = running.and_then(|running| running.started_at.as_ref()) else { return false };
+    !container.ready && started.0 + START_GRACE < now.0
 }
 
 /// Returns how the command has ended, if it has.
@@ -44,25 +45,34 @@ pub fn termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
 pub fn last_error(pod: &Pod) -> Option<String> {
     let container = container(pod)?;
     let ended = termination(pod).or_else(|| container.last_state.as_ref()?.terminated.as_ref())?;
+    if ended.reason.as_deref() == Some("OOMKilled") {
+        return Some("the pod exceeded its memory limit; raise it in spec.pod.resources".to_owned());
+    }
+
     let message = ended.message.as_deref().unwrap_or_default();
     let report: Value = serde_json::from_str(message).unwrap_or_default();
-    Some(match (report["error"].as_str(), message.lines().rfind(|line| !line.trim().is_empty())) {
-        _ if ended.reason.as_deref() == Some("OOMKilled") => {
-            "the pod exceeded its memory limit; raise it in spec.pod.resources".to_owned()
-        }
-        (Some(error), _) => quoted(error),
-        _ if message.contains("unrecognized subcommand") => {
-            format!("image {} is too old for this command; upgrade spec.image", container.image)
-        }
-        _ if message.starts_with("error: unexpected argument") => {
-            let error = quoted(message.lines().next().unwrap_or_default());
-            format!("image {} is too old for a field of the spec; upgrade spec.image ({error})", container.image)
-        }
-        // The parser of the arguments puts its error first, and advice last.
-        _ if message.starts_with("error: ") => quoted(message.lines().next().unwrap_or_default()),
-        (None, Some(line)) => quoted(line),
-        (None, None) => format!("the command exited with code {}", ended.exit_code),
-    })
+    if let Some(error) = report["error"].as_str() {
+        return Some(quoted(error));
+    }
+
+    // The parser of the arguments puts its error first, and advice last.
+    let first_line = message.lines().next().unwrap_or_default();
+    if message.contains("unrecognized subcommand") {
+        return Some(format!("image {} is too old for this command; upgrade spec.image", container.image));
+    }
+    if message.starts_with("error: unexpected argument") {
+        let image = &container.image;
+        let error = quoted(first_line);
+        return Some(format!("image {image} is too old for a field of the spec; upgrade spec.image ({error})"));
+    }
+    if message.starts_with("error: ") {
+        return Some(quoted(first_line));
+    }
+
+    match message.lines().rfind(|line| !line.trim().is_empty()) {
+        Some(last_line) => Some(quoted(last_line)),
+        None => Some(format!("the command exited with code {}", ended.exit_code)),
+    }
 }
 
 /// Returns the reason why a pod cannot start, if its status has one. The text stays the same while Kubernetes retries.

@@ -29,15 +29,22 @@ pub enum Shared<'a> {
 impl<'a> Shared<'a> {
     /// Returns the claim or the credentials of a store. A role needs neither.
     pub fn of_store(store: &'a Store) -> Option<Self> {
-        let secret = store.s3.as_ref().filter(|s3| s3.workload_identity.is_none());
-        let claim = store.volume.as_ref().map(|volume| Shared::Claim(&volume.claim_name));
-        claim.or(secret.map(|s3| Shared::Secret(&s3.credentials_secret)))
+        if let Some(volume) = &store.volume {
+            return Some(Shared::Claim(&volume.claim_name));
+        }
+        let s3 = store.s3.as_ref()?;
+        if s3.workload_identity.is_some() {
+            return None;
+        }
+        Some(Shared::Secret(&s3.credentials_secret))
     }
 
     /// Returns the object from which a restore reads.
     pub fn of_restore(restore: &'a Restore) -> Option<Self> {
-        let volume = restore.volume.as_ref().map(|volume| Shared::Claim(&volume.claim_name));
-        volume.or_else(|| Shared::of_store(restore.store.as_ref()?))
+        match &restore.volume {
+            Some(volume) => Some(Shared::Claim(&volume.claim_name)),
+            None => Shared::of_store(restore.store.as_ref()?),
+        }
     }
 
     /// Returns the command that gives the consent.
@@ -80,15 +87,28 @@ pub fn is_given(service: &str, object: &ObjectMeta) -> bool {
 /// Returns the objects that the service uses for backups, a restore and its code. Those of destinations are left out,
 /// because they have always needed a label.
 pub fn in_use(service: &Service) -> Vec<Shared<'_>> {
-    let has_ended = |phase| matches!(phase, RestorePhase::Completed | RestorePhase::Refused);
-    let restore = service.restore.as_ref().filter(|_| !service.status.restore.iter().any(|it| has_ended(it.phase)));
-    let pull_secret = match service.code.as_ref().and_then(|code| code.source.as_ref()) {
-        Some(Source::Oci(oci)) => oci.pull_secret.as_deref().map(Shared::Secret),
-        Some(Source::ConfigMap(_)) | None => None,
-    };
-    let store = service.backup.as_ref().and_then(|settings| Shared::of_store(&settings.store));
-    let restore = restore.and_then(Shared::of_restore).filter(|source| Some(*source) != store);
-    [store, restore, pull_secret].into_iter().flatten().collect()
+    let mut objects = Vec::new();
+    if let Some(settings) = &service.backup
+        && let Some(store) = Shared::of_store(&settings.store)
+    {
+        objects.push(store);
+    }
+
+    let restore_phase = service.status.restore.as_ref().map(|status| status.phase);
+    let has_restore_ended = matches!(restore_phase, Some(RestorePhase::Completed | RestorePhase::Refused));
+    if !has_restore_ended
+        && let Some(source) = service.restore.as_ref().and_then(Shared::of_restore)
+        && !objects.contains(&source)
+    {
+        objects.push(source);
+    }
+
+    if let Some(Source::Oci(oci)) = service.code.as_ref().and_then(|code| code.source.as_ref())
+        && let Some(pull_secret) = &oci.pull_secret
+    {
+        objects.push(Shared::Secret(pull_secret));
+    }
+    objects
 }
 
 /// Returns true if an earlier release wrote the status. This one never writes a genesis without `status.consent`.
@@ -109,7 +129,8 @@ pub fn exemptions(service: &Service) -> Vec<String> {
 pub fn bucket_id(bucket: &S3Store) -> String {
     let mut bucket = bucket.clone();
     bucket.prefix = None;
-    format!("bucket/{}/{}", bucket.bucket, hex::encode(&Sha256::digest(json!(bucket).to_string())[..16]))
+    let digest = Sha256::digest(json!(bucket).to_string());
+    format!("bucket/{}/{}", bucket.bucket, hex::encode(&digest[..16]))
 }
 
 /// Returns true if the spec lets a backup write to `bucket`.

@@ -37,25 +37,28 @@ fn missing(path: &str, desired: &Value, found: &Value) -> Option<String> {
             missing(&path, value, found.get(key).unwrap_or(&Value::Null))
         }),
         (Value::Array(desired), Value::Array(found)) => {
-            let named = |value: &Value| value.get("name").is_some();
-            if desired.iter().all(named) && found.iter().all(named) {
+            let has_name = |value: &Value| value.get("name").is_some();
+            if desired.iter().all(has_name) && found.iter().all(has_name) {
                 // Kubernetes merges such lists by name, so others may have added items.
                 return desired.iter().find_map(|item| {
                     let path = format!("{path}[{}]", item["name"].as_str().unwrap_or_default());
-                    let same = found.iter().find(|other| other["name"] == item["name"]).unwrap_or(&Value::Null);
-                    missing(&path, item, same)
+                    let namesake = found.iter().find(|other| other["name"] == item["name"]).unwrap_or(&Value::Null);
+                    missing(&path, item, namesake)
                 });
             }
             if desired.len() != found.len() {
                 return Some(path.to_owned());
             }
-            (0..desired.len()).find_map(|at| missing(&format!("{path}[{at}]"), &desired[at], &found[at]))
+            (0..desired.len()).find_map(|index| missing(&format!("{path}[{index}]"), &desired[index], &found[index]))
         }
         (desired, found) if desired == found || (is_empty(desired) && is_empty(found)) => None,
         (Value::String(desired), Value::String(found)) => {
-            let (desired, found) = (Amount::parse(desired), Amount::parse(found));
-            (desired.is_none() || desired != found).then(|| path.to_owned())
+            // Kubernetes normalizes quantities, so 1Gi and 1024Mi are no drift.
+            let desired_amount = Amount::parse(desired);
+            let is_same_amount = desired_amount.is_some() && desired_amount == Amount::parse(found);
+            if is_same_amount { None } else { Some(path.to_owned()) }
         }
+        // Descend into an absent object, so that the path names the field that is missing.
         (Value::Object(_), Value::Null) => missing(path, desired, &Value::Object(Default::default())),
         _ => Some(path.to_owned()),
     }

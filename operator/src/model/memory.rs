@@ -14,7 +14,7 @@ fn bytes(quantity: &Quantity) -> Option<u64> {
     Amount::parse(&quantity.0)?.bytes()
 }
 
-fn specified(service: &Service) -> Option<u64> {
+fn limit_in_spec(service: &Service) -> Option<u64> {
     bytes(service.pod.resources.as_ref()?.limits.as_ref()?.get("memory")?)
 }
 
@@ -25,22 +25,31 @@ fn limit_of(pod: &Pod) -> Option<u64> {
 
 /// Describes the danger if the limit is too low. A LimitRange can set one that the resource does not name.
 pub fn shortage(service: &Service, observed: &Observed) -> Option<String> {
-    let bytes = specified(service).or_else(|| observed.details.pods.values().find_map(limit_of))?;
+    let bytes = limit_in_spec(service).or_else(|| observed.details.pods.values().find_map(limit_of))?;
     let shortage = service.code.as_ref()?.limits.shortage(bytes)?;
     Some(format!("{shortage}; see spec.pod.resources and spec.stateMachine.wasm.limits.memory"))
 }
 
 /// Describes the danger if the spec has a lower limit than a pod that runs now, and that limit is too low.
 pub fn lowered_too_far(service: &Service, observed: &Observed) -> Option<String> {
-    let is_lower = |new: &u64| observed.details.pods.values().any(|pod| limit_of(pod).is_none_or(|old| old > *new));
-    let limit = specified(service).filter(is_lower)?;
-    // Releases before 0.1.3 hold the whole state in memory.
-    let factor = |usage: &Usage| if usage.on_disk.is_some() { STATE_PER_MEMORY_BYTE } else { 1 };
-    let outgrows = |usage: Option<Usage>| usage.is_some_and(|usage| usage.state_bytes / factor(&usage) > limit);
-    let is_outgrown = match &observed.byzantine {
-        Some(facts) => outgrows(facts.usage),
-        None => observed.details.reports.values().any(|report| outgrows(report.usage)),
+    let limit = limit_in_spec(service)?;
+    // Any limit is lower than none.
+    let is_lowered = observed.details.pods.values().any(|pod| limit_of(pod).is_none_or(|running| running > limit));
+    if !is_lowered {
+        return None;
+    }
+    if let Some(shortage) = shortage(service, observed) {
+        return Some(shortage);
+    }
+
+    let exceeds_limit = |usage: Usage| {
+        // Releases before 0.1.3 hold the whole state in memory.
+        let state_per_memory_byte = if usage.on_disk.is_some() { STATE_PER_MEMORY_BYTE } else { 1 };
+        usage.state_bytes / state_per_memory_byte > limit
     };
-    let state = || "a replica could not hold the state; see spec.pod.resources".to_owned();
-    shortage(service, observed).or_else(|| is_outgrown.then(state))
+    let is_state_too_large = match &observed.byzantine {
+        Some(facts) => facts.usage.is_some_and(exceeds_limit),
+        None => observed.details.reports.values().filter_map(|report| report.usage).any(exceeds_limit),
+    };
+    is_state_too_large.then(|| "a replica could not hold the state; see spec.pod.resources".to_owned())
 }

@@ -205,8 +205,10 @@ pub enum Ownership {
 impl Ownership {
     /// Classifies an object.
     pub fn of(service: &validate::Service, metadata: &ObjectMeta) -> Self {
+        if metadata.deletion_timestamp.is_some() {
+            return Ownership::Former;
+        }
         match controller(metadata) {
-            _ if metadata.deletion_timestamp.is_some() => Ownership::Former,
             Some(owner) if owner.uid == service.owner.uid => Ownership::Ours,
             Some(owner) if owner.kind == lockstep_api::KIND && owner.name == service.name => Ownership::Former,
             None if has_labels(service, metadata) => Ownership::Orphan,
@@ -244,7 +246,11 @@ pub fn has_user_labels(service: &validate::Service, labels: Option<&BTreeMap<Str
 
 /// Returns the value of [`APPLIED_LABELS`] for a claim.
 pub fn user_label_keys(service: &validate::Service) -> Option<String> {
-    (!service.labels.is_empty()).then(|| Vec::from_iter(service.labels.keys().map(String::as_str)).join(","))
+    if service.labels.is_empty() {
+        return None;
+    }
+    let keys: Vec<&str> = service.labels.keys().map(String::as_str).collect();
+    Some(keys.join(","))
 }
 
 /// Returns true if an object has all of [`labels`].

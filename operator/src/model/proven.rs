@@ -40,7 +40,9 @@ pub enum Transition {
 
 /// Decodes a record. One that another release wrote in another form counts as absent.
 fn read<T: DeserializeOwned>(status: &Status, field: fn(&ProvenStatus) -> &Option<String>) -> Option<T> {
-    serde_json::from_str(field(status.proven.as_ref()?).as_ref()?).ok()
+    let proven = status.proven.as_ref()?;
+    let json = field(proven).as_ref()?;
+    serde_json::from_str(json).ok()
 }
 
 fn pod_settings(status: &Status) -> Option<PodSettings> {
@@ -64,19 +66,24 @@ pub fn with_proven_pods(service: &Service) -> Service {
 
 /// Returns the destinations that are in force. `image` is that of the spec, which the worker may need for new settings.
 pub fn destinations(spec: &Spec, status: &Status, image: &str) -> (Vec<Destination>, Transition) {
-    let (wanted, code) = (spec.destinations(), spec.state_machine.wasm.as_ref());
+    let wanted = spec.destinations();
+    let code = spec.state_machine.wasm.as_ref();
     let runs_other_code = code.zip(status.code.as_ref()).is_some_and(|(wanted, active)| wanted.sha256 != active.sha256);
     let has_other_image = pod_settings(status).is_some_and(|proven| proven.image != image);
     let earlier: Vec<Destination> = match read(status, |proven| &proven.destinations) {
         Some(earlier) if runs_other_code || has_other_image => earlier,
         _ => return (wanted.to_vec(), Transition::Complete),
     };
+
     // The order is that of the earlier list, so that a mere removal does not restart the worker. The type is part of
     // the declaration, for which the new code waits.
-    let retyped =
-        |old: &Destination| wanted.iter().find(|it| it.name == old.name && it.is_lockstep() != old.is_lockstep());
+    let mut both: Vec<Destination> = Vec::new();
+    for old in &earlier {
+        let retyped = wanted.iter().find(|new| new.name == old.name && new.is_lockstep() != old.is_lockstep());
+        both.push(retyped.unwrap_or(old).clone());
+    }
     let added = wanted.iter().filter(|new| earlier.iter().all(|old| old.name != new.name));
-    let both: Vec<Destination> = earlier.iter().map(|old| retyped(old).unwrap_or(old)).chain(added).cloned().collect();
+    both.extend(added.cloned());
     if both.len() > DESTINATIONS_MAX {
         return (earlier, Transition::Overfull);
     }
@@ -94,5 +101,5 @@ pub fn record(service: &Service, has_run: bool) -> Option<ProvenStatus> {
     if service.transition == Transition::Complete {
         proven.destinations = (!service.destinations.is_empty()).then(|| json!(service.destinations).to_string());
     }
-    Some(proven).filter(|proven| *proven != ProvenStatus::default())
+    if proven == ProvenStatus::default() { None } else { Some(proven) }
 }

@@ -15,8 +15,8 @@ pub fn hash(service: &Service) -> String {
 
 /// Returns true if the field asks for the newest state in the store to which the service backs up.
 pub fn is_from_own_store(service: &Service) -> bool {
-    let source = service.restore.as_ref().and_then(Restore::newest_of);
-    source.zip(service.backup.as_ref()).is_some_and(|(source, settings)| source.is_same_place(&settings.store))
+    let Some(source) = service.restore.as_ref().and_then(Restore::newest_of) else { return false };
+    service.backup.as_ref().is_some_and(|settings| source.is_same_place(&settings.store))
 }
 
 /// Returns true if the field only prepares for the loss of the volumes, so that a running service satisfies it.
@@ -27,12 +27,19 @@ pub fn is_standing(service: &Service) -> bool {
 
 /// Returns true if the status shows that the service did not start from the state that the field asks for.
 pub fn is_unsatisfied(service: &Service) -> bool {
-    let Some(status) = service.status.restore.as_ref().filter(|_| service.restore.is_some()) else { return false };
-    let is_another = status.spec_hash.as_ref().is_some_and(|completed| *completed != hash(service));
-    (status.phase == RestorePhase::Refused || is_another) && !is_standing(service)
+    if service.restore.is_none() {
+        return false;
+    }
+    let Some(status) = &service.status.restore else { return false };
+    let was_refused = status.phase == RestorePhase::Refused;
+    let has_field_changed = status.spec_hash.as_ref().is_some_and(|completed| *completed != hash(service));
+    (was_refused || has_field_changed) && !is_standing(service)
 }
 
 /// Returns the mark by which a later resource with the same field recognizes the claims of this one.
 pub fn mark(service: &Service) -> Option<String> {
-    (service.restore.is_some() && !is_unsatisfied(service)).then(|| hash(service))
+    if service.restore.is_none() || is_unsatisfied(service) {
+        return None;
+    }
+    Some(hash(service))
 }

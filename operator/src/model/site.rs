@@ -3,6 +3,16 @@
 //! A *place* is a pod at any site. That of a local pod is its ordinal, and each other site has a range from [`REMOTE`]
 //! upwards. An action can therefore name a leader wherever it runs, while the maps of pods and claims never have an
 //! entry for another site.
+//!
+//! The range of another site follows from its position in the list. For the service kv with the sites a, b and c, the
+//! operator of b has this numbering:
+//!
+//! ```text
+//! site   places     second pod   its name in the status
+//! a      100..200   101          a/kv-1
+//! b      0..100     1            kv-1
+//! c      300..400   301          c/kv-1
+//! ```
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,20 +50,26 @@ impl Site {
             name: site.name.clone(),
             addresses: site.endpoints().map(|(host, port)| format!("{host}:{port}")).collect(),
         });
+
+        // Sites compare their settings as text, so the order of the destinations in the spec must not matter.
         let mut destinations: Vec<String> = spec
             .destinations()
             .iter()
-            .map(|it| json!([it.name, it.is_lockstep(), it.idempotency]).to_string())
+            .map(|destination| {
+                json!([destination.name, destination.is_lockstep(), destination.idempotency]).to_string()
+            })
             .collect();
         destinations.sort();
         let (keys, events) = spec.retention_seconds()?;
+        let limits = code.map(|code| format!("{},{}", code.limits.steps, code.limits.memory_bytes));
         let settings = [
-            ("stateMachine.wasm.sha256", code.map(|it| it.id.to_string())),
-            ("stateMachine.wasm.limits", code.map(|it| format!("{},{}", it.limits.steps, it.limits.memory_bytes))),
+            ("stateMachine.wasm.sha256", code.map(|code| code.id.to_string())),
+            ("stateMachine.wasm.limits", limits),
             ("stateMachine.wasm.destinations", Some(destinations.join(","))),
             ("quota", spec.quota_bytes()?.map(|bytes| bytes.to_string())),
             ("retention", Some(format!("{keys},{events}"))),
         ];
+
         let genesis = site.genesis.as_ref().map(|json| genesis_from_json(json.as_bytes())).transpose();
         let genesis = genesis.map_err(|error| format!("spec.site.genesis: {error}"))?;
         Ok(Some(Site {

@@ -51,10 +51,14 @@ impl Settings {
             Some(secrets) => (secrets.replica.clone(), secrets.admin.clone()),
             None => (resource::replica_tls_secret(name), resource::admin_tls_secret(name)),
         };
-        let issued = Some(format!("{name}.lockstep-delivery"));
-        let delivery_secret = spec.secrets.as_ref().map_or(issued, |secrets| secrets.delivery.clone());
-        let named = spec.service_name.as_deref().and_then(|it| it.split_once('/')).unwrap_or((namespace, name));
-        let service = ServiceName::new(named.0, named.1).map_err(|error| error.to_string())?;
+        let delivery_secret = match &spec.secrets {
+            _ if !has_worker => None,
+            Some(secrets) => secrets.delivery.clone(),
+            None => Some(format!("{name}.lockstep-delivery")),
+        };
+        let explicit_name = spec.service_name.as_deref().and_then(|qualified| qualified.split_once('/'));
+        let (service_namespace, service_name) = explicit_name.unwrap_or((namespace, name));
+        let service = ServiceName::new(service_namespace, service_name).map_err(|error| error.to_string())?;
         Ok(Settings {
             is_explicit: field.is_some(),
             is_issuer: spec.secrets.is_none(),
@@ -64,7 +68,7 @@ impl Settings {
             ca_secret: resource::ca_secret(name),
             replica_secret,
             admin_secret,
-            delivery_secret: delivery_secret.filter(|_| has_worker),
+            delivery_secret,
             trust_bundle: spec.trust_bundle,
             lifetime: duration("certificateLifetime", &spec.certificate_lifetime)?,
             generation: spec.ca_generation,

@@ -135,7 +135,7 @@ impl Service {
     }
 
     /// Returns true if this is a site of a Byzantine service, which believes no single other site.
-    pub fn is_sovereign(&self) -> bool {
+    pub fn is_byzantine_site(&self) -> bool {
         self.site.is_some() && self.fault_model == FaultModel::Byzantine
     }
 
@@ -270,6 +270,7 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
     Validator::default().validate(resource, defaults)
 }
 
+/// Converts a resource that has passed the CRD's rules.
 fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, Invalid> {
     let missing = |what: &str| Invalid::Spec(vec![format!("metadata.{what} is missing")]);
     let meta = &resource.metadata;
@@ -279,32 +280,35 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         None => None,
         Some(text) => Some(read_genesis(text).map_err(Invalid::Genesis)?),
     };
+
     let size_bytes = Amount::parse(&spec.storage.size)
         .ok_or_else(|| Invalid::Spec(vec![format!("spec.storage.size: {}", rules::SIZE_QUANTITY.1)]))?;
-    let bytes = |read: Result<u64, String>| read.map_err(|wrong| Invalid::Spec(vec![wrong]));
     let replicas = usize::try_from(spec.replicas)
         .map_err(|_| Invalid::Spec(vec![format!("spec.replicas: {}", rules::REPLICAS_ODD.1)]))?;
     let code = spec.state_machine.wasm.as_ref().map(Wanted::read).transpose();
-    let code = code.map_err(|wrong| Invalid::Spec(vec![wrong]))?;
-    let site = Site::read(spec, code.as_ref()).map_err(|wrong| Invalid::Spec(vec![wrong]))?;
+    let code = code.map_err(invalid_field)?;
+    let site = Site::read(spec, code.as_ref()).map_err(invalid_field)?;
     let client_limits = spec.client_limits.clone().unwrap_or_default();
     let pod = spec.pod.clone().unwrap_or_default();
     let name = meta.name.clone().ok_or_else(|| missing("name"))?;
     let namespace = meta.namespace.clone().ok_or_else(|| missing("namespace"))?;
     let image = spec.image.clone().unwrap_or_else(|| defaults.image.clone());
     let (destinations, transition) = proven::destinations(spec, &status, &image);
+
+    let agreed_service = site.as_ref().and_then(|site| site.genesis.as_ref()).map(|genesis| genesis.service);
+    let named_service = spec.service_id.as_deref().and_then(ServiceId::parse);
+    let is_leaving = site.as_ref().is_some_and(|site| site.is_leaving);
     Ok(Service {
         tls: tls_settings::Settings::read(&namespace, &name, spec.tls.as_ref(), !destinations.is_empty())
-            .map_err(|wrong| Invalid::Spec(vec![wrong]))?,
+            .map_err(invalid_field)?,
         network_policy: spec.network_policy.clone(),
         web: spec.web.clone(),
         name,
         namespace,
         owner: resource.controller_owner_ref(&()).ok_or_else(|| missing("uid"))?,
         generation: meta.generation,
-        adopt: (site.as_ref().and_then(|site| Some(site.genesis.as_ref()?.service)))
-            .or(spec.service_id.as_deref().and_then(ServiceId::parse)),
-        replicas: if site.as_ref().is_some_and(|site| site.is_leaving) { 0 } else { replicas },
+        adopt: agreed_service.or(named_service),
+        replicas: if is_leaving { 0 } else { replicas },
         site,
         fault_model: match spec.fault_model {
             lockstep_api::resource::FaultModel::Byzantine => FaultModel::Byzantine,
@@ -315,16 +319,18 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         destinations,
         transition,
         consensus: spec.consensus.clone().unwrap_or_default(),
-        client_memory_bytes: client_limits.memory_bytes().map_err(|wrong| Invalid::Spec(vec![wrong]))?,
+        client_memory_bytes: client_limits.memory_bytes().map_err(invalid_field)?,
         client_limits,
         etcd: spec.etcd.clone().unwrap_or_default(),
         size: spec.storage.size.clone(),
         size_bytes,
-        snapshot_bytes: bytes(spec.snapshots.every())?,
-        retain_bytes: bytes(spec.snapshots.retain_log())?,
-        retention: (spec.retention_seconds().map(|(keys, events)| RetentionPeriods::new(keys, events)))
-            .map_err(|wrong| Invalid::Spec(vec![wrong]))?,
-        quota: spec.quota_bytes().map_err(|wrong| Invalid::Spec(vec![wrong]))?,
+        snapshot_bytes: spec.snapshots.every().map_err(invalid_field)?,
+        retain_bytes: spec.snapshots.retain_log().map_err(invalid_field)?,
+        retention: spec
+            .retention_seconds()
+            .map(|(keys, events)| RetentionPeriods::new(keys, events))
+            .map_err(invalid_field)?,
+        quota: spec.quota_bytes().map_err(invalid_field)?,
         storage_class: spec.storage.storage_class_name.clone(),
         keep_volumes: match spec.storage.on_delete {
             OnDelete::Keep => true,
@@ -345,6 +351,10 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         recorded,
         status,
     })
+}
+
+fn invalid_field(message: String) -> Invalid {
+    Invalid::Spec(vec![message])
 }
 
 /// Parses `replaceAfter`. The CRD rule that [`validate`] runs first restricts the syntax to a whole number followed by

@@ -29,6 +29,7 @@ use crate::model::object::{
     MADE_FOR, NO_PRUNING, Object, REPLACING, REPLICA_ID, RESTORE, SERVICE_ID, STRANDED, annotation,
 };
 use crate::model::observed::{Claim, Details, Observed, Owner, Pod, Revision, Token, set_uid};
+use crate::model::site::REMOTE;
 use crate::model::stranded::Outage;
 use crate::model::validate::Service;
 use crate::state::ServiceState;
@@ -37,6 +38,12 @@ use crate::state::ServiceState;
 pub async fn observe(context: &Context, service: &Service, state: &mut ServiceState) -> Result<Observed, Error> {
     let mut observed = as_reported(context, service, &mut state.features.tls).await?;
     sites::observe(service, &mut observed).await;
+    debug_assert!(
+        observed.pods.keys().chain(observed.claims.keys()).all(|ordinal| *ordinal < REMOTE),
+        "a local pod or claim has the place of another site"
+    );
+    debug_assert!(observed.sites.replicas.keys().all(|place| *place >= REMOTE), "a remote replica has a local place");
+
     if service.fault_model == FaultModel::Byzantine {
         let secret = secret(context, service, &service.admin_key_name()).await?;
         observed.admin_key = AdminKey::read(service, secret.as_deref());
@@ -57,14 +64,18 @@ async fn as_reported(context: &Context, service: &Service, secrets: &mut tls::St
     let set = objects.iter().find_map(Object::as_stateful_set);
     let set_uid = set.and_then(|set| set_uid(set, &service.owner.uid));
     let now = Timestamp::now();
-    let (mut own_pods, mut foreign_pods) = (BTreeMap::new(), BTreeMap::new());
     let named = by_ordinal(labelled, &names);
     let owner = |pod: &KubernetesPod| Owner::read(&pod.metadata, (&service.name, set_uid), now);
-    let lasting = named.iter().filter(|(_, pod)| matches!(owner(pod), Owner::Set | Owner::Orphan));
-    let mut tls = link::modes(set, lasting.map(|(ordinal, pod)| (*ordinal, pod)));
+
+    // The StatefulSet will adopt an orphaned pod, so that pod's TLS mode counts too.
+    let ours_or_orphaned = named.iter().filter(|(_, pod)| matches!(owner(pod), Owner::Set | Owner::Orphan));
+    let mut tls = link::modes(set, ours_or_orphaned.map(|(ordinal, pod)| (*ordinal, pod)));
     if tls::is_enabled(service, &tls) {
         tls.admin = secrets.refresh(context, service).await?;
     }
+
+    let mut own_pods = BTreeMap::new();
+    let mut foreign_pods = BTreeMap::new();
     for (ordinal, pod) in named {
         let owner = owner(&pod);
         if owner == Owner::Set {
@@ -112,7 +123,9 @@ async fn as_reported(context: &Context, service: &Service, secrets: &mut tls::St
 
 /// Reads the admin token and the objects that have the service's names. The returned Secret has only its metadata.
 async fn objects(context: &Context, service: &Service) -> Result<(Token, Vec<Object>), Error> {
-    let (name, token_name, peers_name) = (&service.name, service.token_name(), service.peers_name());
+    let name = &service.name;
+    let token_name = service.token_name();
+    let peers_name = service.peers_name();
     let (secret, account, peers, clients, budget, set) = tokio::try_join!(
         secret(context, service, &token_name),
         get(context, service, name),
@@ -135,9 +148,10 @@ async fn objects(context: &Context, service: &Service) -> Result<(Token, Vec<Obj
 
 fn read_token(secret: &Secret) -> Token {
     let bytes = secret.data.as_ref().and_then(|data| data.get(build::TOKEN_KEY));
-    match bytes.and_then(|bytes| String::from_utf8(bytes.0.clone()).ok()).filter(|token| !token.trim().is_empty()) {
-        Some(token) => Token::Present(token),
-        None => Token::Malformed,
+    let text = bytes.and_then(|bytes| String::from_utf8(bytes.0.clone()).ok());
+    match text {
+        Some(token) if !token.trim().is_empty() => Token::Present(token),
+        Some(_) | None => Token::Malformed,
     }
 }
 
@@ -147,18 +161,28 @@ async fn pods(context: &Context, service: &Service) -> Result<Vec<KubernetesPod>
     Ok(api.list(&list).await.map_err(Error::kube("failed to list pods"))?.items)
 }
 
-/// Finds the running or pending pods that have the replicas' labels but not a replica's name.
+/// Finds the running or pending pods that have the replicas' labels but not a replica's name. The flag is true if the
+/// disruption budget counts the pod as healthy.
 fn lookalikes(service: &Service, labelled: &[KubernetesPod]) -> BTreeMap<String, bool> {
-    let lookalike = |pod: &KubernetesPod| {
+    let mut lookalikes = BTreeMap::new();
+    for pod in labelled {
+        let is_replica = service.ordinal(&pod.name_any()).is_some();
+        if is_replica || pod.metadata.deletion_timestamp.is_some() {
+            continue;
+        }
         let status = pod.status.clone().unwrap_or_default();
         let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
-        let is_ready = status.conditions.iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True");
+        if has_ended {
+            continue;
+        }
+
+        let mut conditions = status.conditions.iter().flatten();
+        let is_ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
         // A copy of a replica's pod can have even this label.
         let is_selected = pod.labels().get(build::POD_NAME_LABEL).is_some_and(|name| service.ordinal(name).is_some());
-        (!has_ended).then(|| (pod.name_any(), is_ready && is_selected))
-    };
-    let others = labelled.iter().filter(|pod| service.ordinal(&pod.name_any()).is_none());
-    others.filter(|pod| pod.metadata.deletion_timestamp.is_none()).filter_map(lookalike).collect()
+        lookalikes.insert(pod.name_any(), is_ready && is_selected);
+    }
+    lookalikes
 }
 
 /// Reads the claims of all possible ordinals, because the claims of removed replicas outlive their pods.
@@ -201,11 +225,12 @@ fn read_claim(claim: &PersistentVolumeClaim) -> Claim {
         replica: annotation(metadata, REPLICA_ID).and_then(ReplicaId::parse),
         outage: annotation(metadata, STRANDED).and_then(Outage::read),
         replacing: annotation(metadata, REPLACING).map(str::to_owned),
-        vacant: metadata.resource_version.clone().filter(|_| is_vacant(claim)),
+        vacant: if is_vacant(claim) { metadata.resource_version.clone() } else { None },
         prunable: annotation(metadata, NO_PRUNING[0].0).is_none(),
     }
 }
 
+/// Returns true if the claim certainly holds no data. See [`Claim::vacant`].
 fn is_vacant(claim: &PersistentVolumeClaim) -> bool {
     let has = |name| annotation(&claim.metadata, name).is_some();
     let is_pending = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Pending");
@@ -216,6 +241,7 @@ fn is_vacant(claim: &PersistentVolumeClaim) -> bool {
     has(MADE_FOR) && !has(SERVICE_ID) && is_pending && is_plain && volume_name(claim).is_none()
 }
 
+/// Keys the objects by the ordinals that `names` gives them, and drops those with other names.
 fn by_ordinal<K: kube::Resource>(objects: Vec<K>, names: &BTreeMap<String, usize>) -> BTreeMap<usize, K> {
     let ordinal = |object: &K| names.get(object.meta().name.as_deref()?).copied();
     objects.into_iter().filter_map(|object| Some((ordinal(&object)?, object))).collect()

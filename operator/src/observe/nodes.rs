@@ -26,7 +26,7 @@ pub async fn stranded(
     }
     let own = match pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) {
         None => None,
-        Some(name) => match named(context, name).await? {
+        Some(name) => match node_state(context, name).await? {
             NodeState::Ready => return Ok(None),
             node @ (NodeState::Unreadable | NodeState::Gone | NodeState::NotReady(_)) => Some((name.to_owned(), node)),
         },
@@ -40,7 +40,7 @@ pub async fn stranded(
         VolumeAffinity::Unreadable | VolumeAffinity::Unbound | VolumeAffinity::Unpinned => {}
         VolumeAffinity::Hosts(names) => {
             for name in names {
-                hosts.insert(name.clone(), host(context, name).await?);
+                hosts.insert(name.clone(), host_state(context, name).await?);
             }
         }
     }
@@ -55,17 +55,17 @@ async fn affinity(context: &Context, claim: &Claim, volume: &str) -> Result<Volu
 }
 
 /// Returns the state of the node with this name.
-async fn named(context: &Context, name: &str) -> Result<NodeState, Error> {
+async fn node_state(context: &Context, name: &str) -> Result<NodeState, Error> {
     let api: Api<KubernetesNode> = Api::all(context.client.clone());
     let found = readable(api.get_opt(name).await, "failed to read a node")?;
     Ok(found.map_or(NodeState::Unreadable, |node| NodeState::read(&node)))
 }
 
 /// Returns the state of a host in a volume's affinity. The name may refer to a node's label or to its name.
-async fn host(context: &Context, name: &str) -> Result<NodeState, Error> {
+async fn host_state(context: &Context, name: &str) -> Result<NodeState, Error> {
     let api: Api<KubernetesNode> = Api::all(context.client.clone());
-    let by_label = ListParams::default().labels(&format!("{HOSTNAME}={name}"));
-    let by_label = readable(api.list(&by_label).await, "failed to list the nodes of a host")?;
+    let selector = ListParams::default().labels(&format!("{HOSTNAME}={name}"));
+    let by_label = readable(api.list(&selector).await, "failed to list the nodes of a host")?;
     let by_name = readable(api.get_opt(name).await, "failed to read a node")?;
     Ok(match (by_label, by_name) {
         (Some(by_label), Some(by_name)) => NodeState::read(by_label.items.iter().chain(&by_name)),

@@ -13,35 +13,53 @@ use crate::model::observed::tls::Contact;
 use crate::model::site::site_of;
 use crate::model::validate::Service;
 
-/// The local replicas must have been `observed` before, as the [decisions](crate::decide::sites) rely on that order.
+/// Fills in `observed.sites`. The local replicas must have been `observed` before, as the
+/// [decisions](crate::decide::sites) rely on that order.
 pub async fn observe(service: &Service, observed: &mut Observed) {
     let Some(site) = &service.site else { return };
-    let local = observed.replicas().map(|(ordinal, _)| ordinal);
-    let local = local.filter_map(|ordinal| Some((ordinal, observed.details.reports.get(&ordinal)?.site.clone()?)));
-    let mut sites = Sites { statements: local.collect(), ..Sites::default() };
+    let mut sites = Sites::default();
+    for (ordinal, _) in observed.replicas() {
+        if let Some(report) = observed.details.reports.get(&ordinal)
+            && let Some(statement) = &report.site
+        {
+            sites.statements.insert(ordinal, statement.clone());
+        }
+    }
+
     let mut calls = Vec::new();
     for (place, address) in site.remote_addresses() {
+        // Another site is called only over TLS, which needs the operator's certificate.
         let Some(admin) = &observed.tls.admin else { break };
         let link = Link { address: address.clone(), certificates: Some(admin.clone()), token: None };
         calls.push(async move {
             let response = replicas::status(&link).await;
             // A client that signs needs the IP address of each replica that it may use.
-            let resolved = if service.is_sovereign() && response.is_ok() { resolve(address).await } else { None };
+            let resolved = if service.is_byzantine_site() && response.is_ok() { resolve(address).await } else { None };
             (place, resolved.unwrap_or(link.address), response)
         });
     }
+
     let mut seen: BTreeSet<_> = observed.details.reports.values().map(|report| report.status.replica).collect();
     for (place, address, response) in join_all(calls).await {
         match response {
-            Ok(report) if service.is_sovereign() && is_elsewhere(service, observed, report.status.replica, place) => {}
             Ok(mut report) => {
-                sites.statements.extend(report.site.take().map(|statement| (place, statement)));
-                // Two addresses may lead to the same pod, whose vote must count once.
-                if seen.insert(report.status.replica) {
-                    observed.details.remote_reports.extend(service.is_sovereign().then(|| (place, report.clone())));
-                    sites.replicas.insert(place, replicas::replica(report));
-                    sites.addresses.insert(place, address);
+                let id = report.status.replica;
+                if service.is_byzantine_site() && is_elsewhere(service, observed, id, place) {
+                    continue;
                 }
+                if let Some(statement) = report.site.take() {
+                    sites.statements.insert(place, statement);
+                }
+                // Two addresses may lead to the same pod, whose vote must count once.
+                if !seen.insert(id) {
+                    continue;
+                }
+                // `byzantine::examine` derives the facts from the full reports.
+                if service.is_byzantine_site() {
+                    observed.details.remote_reports.insert(place, report.clone());
+                }
+                sites.replicas.insert(place, replicas::replica(report));
+                sites.addresses.insert(place, address);
             }
             Err(error) if classify(&error.to_string()) == Contact::Rejected => {
                 sites.rejected.insert(place);
@@ -53,13 +71,17 @@ pub async fn observe(service: &Service, observed: &mut Observed) {
 }
 
 async fn resolve(address: &str) -> Option<String> {
-    Some(tokio::net::lookup_host(address).await.ok()?.next()?.to_string())
+    let mut resolved = tokio::net::lookup_host(address).await.ok()?;
+    Some(resolved.next()?.to_string())
 }
 
 /// Returns true if a replica is known to be at another site than `place`. A faulty site could answer in its name.
 fn is_elsewhere(service: &Service, observed: &Observed, id: ReplicaId, place: usize) -> bool {
+    let is_local = observed.claims.values().any(|claim| claim.replica == Some(id));
+    if is_local {
+        return true;
+    }
     let member = service.status.members.iter().find(|member| member.replica_id == id.to_string());
-    let recorded = member.and_then(|member| member.pod.as_deref());
-    observed.claims.values().any(|claim| claim.replica == Some(id))
-        || recorded.is_some_and(|pod| site_of(pod) != site_of(&service.pod_name(place)))
+    let Some(recorded_pod) = member.and_then(|member| member.pod.as_deref()) else { return false };
+    site_of(recorded_pod) != site_of(&service.pod_name(place))
 }

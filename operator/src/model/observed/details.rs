@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use lockstep_client::StatusReport;
 
-/// The sources from which problems are explained, by ordinal. No decision reads them.
+/// The sources from which problems are explained, by ordinal. Decisions read them only to choose a leader's
+/// successor and to check a lowered memory limit.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Details {
     /// The pods that the StatefulSet controls.

@@ -121,7 +121,7 @@ pub struct Pod {
     pub was_ready: bool,
     /// True if the pod has been ready without interruption for [`MIN_READY`].
     pub stable: bool,
-    /// The reason why the pod cannot run. The text stays the same while Kubernetes retries.
+    /// The reason why the pod cannot run. The text has_live_pod the same while Kubernetes retries.
     pub stuck: Option<String>,
     /// True if the scheduler currently finds no node for the pod.
     pub unschedulable: bool,
@@ -237,17 +237,22 @@ impl Revision {
 
 /// Returns the UID of the StatefulSet if the resource with UID `resource` controls it.
 pub fn set_uid<'a>(set: &'a StatefulSet, resource: &str) -> Option<&'a str> {
-    set.metadata.uid.as_deref().filter(|_| controller(&set.metadata).is_some_and(|owner| owner.uid == resource))
+    let owner = controller(&set.metadata)?;
+    if owner.uid != resource {
+        return None;
+    }
+    set.metadata.uid.as_deref()
 }
 
 impl Owner {
     /// Classifies the controller of a pod. `set` is the StatefulSet's name, and its UID if the resource controls it.
     pub fn read(pod: &ObjectMeta, set: (&str, Option<&str>), now: Timestamp) -> Self {
+        let (set_name, set_uid) = set;
         match controller(pod) {
             None => Owner::Orphan,
             // Names can be reused, but UIDs cannot.
-            Some(owner) if Some(owner.uid.as_str()) == set.1 => Owner::Set,
-            Some(owner) if owner.kind == Kind::StatefulSet.as_str() && owner.name == set.0 => {
+            Some(owner) if Some(owner.uid.as_str()) == set_uid => Owner::Set,
+            Some(owner) if owner.kind == Kind::StatefulSet.as_str() && owner.name == set_name => {
                 let due = pod.deletion_timestamp.as_ref();
                 Owner::FormerSet { overdue: due.is_some_and(|due| is_long_ago(due, now)) }
             }
@@ -315,9 +320,9 @@ fn was_ready(pod: &core::Pod) -> bool {
 /// The transition time comes from the node's clock. Taking the absolute difference keeps a clock that is far ahead from
 /// blocking a rollout.
 fn is_stable(pod: &core::Pod, now: Timestamp) -> bool {
-    let since =
-        readiness(pod).filter(|ready| ready.status == "True").and_then(|ready| ready.last_transition_time.as_ref());
-    since.is_some_and(|since| now.duration_since(since.0).unsigned_abs() >= MIN_READY)
+    let Some(ready) = readiness(pod) else { return false };
+    let Some(since) = &ready.last_transition_time else { return false };
+    ready.status == "True" && now.duration_since(since.0).unsigned_abs() >= MIN_READY
 }
 
 fn is_unschedulable(status: &core::PodStatus) -> bool {
@@ -331,24 +336,27 @@ fn stuck(status: &core::PodStatus) -> Option<String> {
     if is_unschedulable(status) {
         return Some("cannot be scheduled".to_owned());
     }
-    status.container_statuses.iter().flatten().find_map(|container| {
-        let state = container.state.as_ref();
-        let waiting = state.and_then(|state| state.waiting.as_ref()).and_then(|waiting| waiting.reason.as_deref());
-        match waiting {
-            Some("ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName") => {
-                Some(format!("cannot pull image {}", container.image))
-            }
-            Some("CreateContainerConfigError" | "CreateContainerError" | "RunContainerError") => {
-                Some("cannot create its container".to_owned())
-            }
-            _ => {
-                let ended = |state: Option<&core::ContainerState>| state.and_then(|state| state.terminated.clone());
-                let last = ended(state).or_else(|| ended(container.last_state.as_ref()))?;
-                let crashes = !container.ready && container.restart_count > 0 && last.exit_code != 0;
-                crashes.then(|| format!("keeps crashing with exit code {}", last.exit_code))
-            }
+    status.container_statuses.iter().flatten().find_map(stuck_container)
+}
+
+fn stuck_container(container: &core::ContainerStatus) -> Option<String> {
+    let state = container.state.as_ref();
+    let waiting = state.and_then(|state| state.waiting.as_ref());
+    match waiting.and_then(|waiting| waiting.reason.as_deref()) {
+        Some("ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName") => {
+            Some(format!("cannot pull image {}", container.image))
         }
-    })
+        Some("CreateContainerConfigError" | "CreateContainerError" | "RunContainerError") => {
+            Some("cannot create its container".to_owned())
+        }
+        _ => {
+            // While a crashing container waits or runs again, only `last_state` has its exit code.
+            let current_exit = state.and_then(|state| state.terminated.as_ref());
+            let last_exit = current_exit.or_else(|| container.last_state.as_ref()?.terminated.as_ref())?;
+            let keeps_crashing = !container.ready && container.restart_count > 0 && last_exit.exit_code != 0;
+            keeps_crashing.then(|| format!("keeps crashing with exit code {}", last_exit.exit_code))
+        }
+    }
 }
 
 impl Observed {
@@ -356,11 +364,12 @@ impl Observed {
     pub fn stateful_set(&self) -> Option<&StatefulSet> {
         self.objects.values().find_map(Object::as_stateful_set)
     }
+
     /// Returns the claims that are being deleted and that only their pod still protects. Deleting such a pod destroys
     /// the data.
     pub fn deleting_claims(&self) -> Vec<usize> {
-        let stays = |ordinal: &usize| self.pods.get(ordinal).is_some_and(|pod| !pod.terminating);
-        let deleting_claims = self.claims.iter().filter(|(ordinal, claim)| claim.terminating && stays(ordinal));
+        let has_live_pod = |ordinal: &usize| self.pods.get(ordinal).is_some_and(|pod| !pod.terminating);
+        let deleting_claims = self.claims.iter().filter(|(ordinal, claim)| claim.terminating && has_live_pod(ordinal));
         deleting_claims.map(|(ordinal, _)| *ordinal).collect()
     }
 
@@ -409,8 +418,8 @@ impl Observed {
 
     /// Returns true if no replica reports a membership yet, but one will once it has loaded its log.
     pub fn members_are_loading(&self, genesis: &Genesis) -> bool {
-        let reads = |replica: &Replica| replica.service == Some(genesis.service) && replica.is_loading();
-        !self.members_are_known(genesis) && self.replicas().any(|(_, replica)| reads(replica))
+        let is_loading = |replica: &Replica| replica.service == Some(genesis.service) && replica.is_loading();
+        !self.members_are_known(genesis) && self.replicas().any(|(_, replica)| is_loading(replica))
     }
 
     /// Returns true if the replica of this ordinal is a ready voter of the service.
@@ -486,6 +495,7 @@ impl Observed {
         self.pods_where(|pod, latest| pod.revision == latest)
     }
 
+    /// Returns the pods for which `matches` holds. Its second argument is the latest revision.
     fn pods_where(&self, matches: impl Fn(&Pod, &str) -> bool) -> Vec<usize> {
         let Some(set) = self.revision.as_ref().filter(|set| set.up_to_date) else { return vec![] };
         self.pods.iter().filter(|(_, pod)| matches(pod, &set.update_revision)).map(|(ordinal, _)| *ordinal).collect()

@@ -29,7 +29,8 @@ pub struct Facts {
 impl Observed {
     /// Returns the identity that this ordinal's claim records, in a Byzantine service.
     pub fn recorded_identity(&self, ordinal: usize) -> Option<ReplicaId> {
-        self.byzantine.as_ref().and(self.claims.get(&ordinal)?.replica)
+        self.byzantine.as_ref()?;
+        self.claims.get(&ordinal)?.replica
     }
 
     /// Returns the ordinal of the claim that records this identity, in a Byzantine service.
@@ -47,10 +48,16 @@ impl Observed {
     /// become ready, so operations do not wait for this one as long as they keep a quorum without it.
     pub fn straggler(&self, genesis: &Genesis) -> Option<usize> {
         let facts = self.byzantine.as_ref()?;
-        let places = facts.members.as_ref()?.configuration.voters().values().map(|id| self.claim_of(*id));
-        let absent: Vec<_> = places.filter(|at| !at.is_some_and(|ordinal| self.is_ready(ordinal, genesis))).collect();
-        let [Some(ordinal)] = absent[..] else { return None };
+        let voters = facts.members.as_ref()?.configuration.voters();
+        // A voter without a local claim has no ordinal. It counts as not ready, but cannot be the straggler.
+        let ordinals = voters.values().map(|id| self.claim_of(*id));
+        let is_ready = |ordinal: &Option<usize>| ordinal.is_some_and(|ordinal| self.is_ready(ordinal, genesis));
+        let unready: Vec<Option<usize>> = ordinals.filter(|ordinal| !is_ready(ordinal)).collect();
+        let [Some(ordinal)] = unready[..] else { return None };
+
         let pod = self.pods.get(&ordinal)?;
-        (facts.aged.contains(&ordinal) && (!pod.terminating || pod.overdue)).then_some(ordinal)
+        let had_time_to_start = facts.aged.contains(&ordinal);
+        let is_being_replaced = pod.terminating && !pod.overdue;
+        (had_time_to_start && !is_being_replaced).then_some(ordinal)
     }
 }

@@ -6,9 +6,8 @@ use std::ops::Range;
 use lockstep_client::SiteStatement;
 use lockstep_types::{Genesis, ReplicaId, ServiceId};
 
-use crate::model::observed::proven::Facts;
 use crate::model::observed::{Observed, Replica};
-use crate::model::site::{REMOTE, site_of};
+use crate::model::site::{REMOTE, Site, site_of};
 use crate::model::validate::Service;
 
 /// The responses that concern sites, by [place](crate::model::site). It is empty for a service in one cluster.
@@ -28,7 +27,14 @@ pub struct Sites {
 impl Sites {
     /// Returns what the operator of these places has stated.
     pub fn stated(&self, places: Range<usize>) -> impl Iterator<Item = &SiteStatement> {
-        self.statements.range(places).map(|(_, statement)| statement).filter(|it| !it.name.is_empty())
+        let statements = self.statements.range(places).map(|(_, statement)| statement);
+        // A replica shows a statement without a name until an operator has given it one.
+        statements.filter(|statement| !statement.name.is_empty())
+    }
+
+    /// Returns the statement that the replica at this place shows, if its operator has given it one.
+    pub fn stated_at(&self, place: usize) -> Option<&SiteStatement> {
+        self.stated(place..place + 1).next()
     }
 
     /// Returns what the operators of all other sites have stated.
@@ -50,8 +56,12 @@ impl Observed {
 
     /// Returns the number of other sites that may lie. Each faulty one has at least one voter.
     pub fn liars_max(&self) -> usize {
-        let members = |facts: &Facts| facts.members.as_ref().map_or(1, |it| it.configuration.liars_max());
-        self.byzantine.as_ref().map_or(0, members)
+        let Some(facts) = &self.byzantine else { return 0 };
+        match &facts.members {
+            Some(members) => members.configuration.liars_max(),
+            // Without a genesis, assume the smallest Byzantine service, which has four voters.
+            None => 1,
+        }
     }
 
     /// Returns the place at which the replica `id` responded.
@@ -72,7 +82,10 @@ impl Observed {
     /// Returns the local pod that should take a call which any replica accepts: the leader's, or else a ready one.
     pub fn contact(&self, genesis: &Genesis) -> Option<usize> {
         let leader = self.leader(genesis)?;
-        [leader].into_iter().chain(self.ready_places(genesis)).find(|place| *place < REMOTE)
+        if leader < REMOTE {
+            return Some(leader);
+        }
+        self.ready_places(genesis).find(|place| *place < REMOTE)
     }
 
     /// Returns the name of the pod that runs the replica `id`, or else of the pod in which it was last seen.
@@ -82,30 +95,50 @@ impl Observed {
         if let Some(place) = self.place_of(id).or_else(|| self.claim_of(id)) {
             return Some(service.pod_name(place));
         }
-        let (id, status) = (id.to_string(), &service.status);
-        let recorded = status.members.iter().find(|member| member.replica_id == id).and_then(|it| it.pod.clone());
-        recorded.or_else(|| {
-            let site = service.site.as_ref()?;
-            // The status names a new member before the log does.
-            let added = status.operation.as_ref().filter(|operation| operation.newcomer.as_ref() == Some(&id));
-            added.and_then(|operation| operation.pod.clone()).or_else(|| {
-                let tellers = |pod: &String| {
-                    let tells = |places| self.sites.stated(places).any(|it| it.members.get(&id) == Some(pod));
-                    site.others().filter(|(_, places)| tells(places.clone())).count()
-                };
-                let mut told = self.sites.stated_elsewhere().filter_map(|statement| statement.members.get(&id));
-                let told = told.find(|pod| tellers(pod) > self.liars_max())?;
-                let (name, pod) = told.split_once('/')?;
-                Some(if name == site.name { pod } else { told }.to_owned())
-            })
-        })
+
+        let id = id.to_string();
+        if let Some(member) = service.status.members.iter().find(|member| member.replica_id == id)
+            && let Some(pod) = &member.pod
+        {
+            return Some(pod.clone());
+        }
+
+        // Only a site has further sources.
+        let site = service.site.as_ref()?;
+        // The status names a new member before the log does.
+        if let Some(operation) = &service.status.operation
+            && operation.newcomer.as_ref() == Some(&id)
+            && let Some(pod) = &operation.pod
+        {
+            return Some(pod.clone());
+        }
+        self.pod_stated_by_others(site, &id)
+    }
+
+    /// Returns the pod in which f+1 other sites state that the member `id` runs, named as in the status of `site`.
+    fn pod_stated_by_others(&self, site: &Site, id: &str) -> Option<String> {
+        let sites_that_state = |pod: &String| {
+            let names_pod = |statement: &SiteStatement| statement.members.get(id) == Some(pod);
+            site.others().filter(|(_, places)| self.sites.stated(places.clone()).any(names_pod)).count()
+        };
+        let mut candidates = self.sites.stated_elsewhere().filter_map(|statement| statement.members.get(id));
+        let qualified_pod = candidates.find(|pod| sites_that_state(pod) > self.liars_max())?;
+
+        // A statement has SITE/POD for every member, but the status omits the site of a local pod.
+        let (site_name, pod) = qualified_pod.split_once('/')?;
+        if site_name == site.name { Some(pod.to_owned()) } else { Some(qualified_pod.clone()) }
     }
 
     /// Returns true if this operator may promote or remove the member `id`. A site needs evidence that the member is
     /// its own. A resource without sites manages every member that it has not seen elsewhere.
     pub fn manages(&self, service: &Service, id: ReplicaId) -> bool {
-        self.pod_of(id).is_some()
-            || self.last_pod_name(service, id).map_or(service.site.is_none(), |pod| site_of(&pod).is_none())
+        if self.pod_of(id).is_some() {
+            return true;
+        }
+        match self.last_pod_name(service, id) {
+            Some(pod) => site_of(&pod).is_none(),
+            None => service.site.is_none(),
+        }
     }
 
     /// Returns the numbers of the voters and of the standbys that this operator manages.

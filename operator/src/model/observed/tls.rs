@@ -34,8 +34,12 @@ pub struct Seen {
 impl Seen {
     /// Returns the mode of the template. If that was deleted or has lost its certificates, the pods have the mode.
     pub fn current(&self) -> Option<TlsMode> {
+        if let Some(template) = &self.template {
+            return Some(template.clone());
+        }
+        // If the pods differ, take the mode that is least strict.
         let modes = self.pods.values().filter_map(|pod| pod.mode.as_ref());
-        self.template.as_ref().or(modes.min_by_key(|mode| (mode.peers_required, mode.clients_required))).cloned()
+        modes.min_by_key(|mode| (mode.peers_required, mode.clients_required)).cloned()
     }
 }
 

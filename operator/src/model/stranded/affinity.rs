@@ -42,14 +42,22 @@ pub enum VolumeAffinity {
 impl NodeState {
     /// Returns the healthiest state among the nodes that a host name may refer to, or `Gone` if there are none.
     pub fn read<'a>(nodes: impl IntoIterator<Item = &'a core::Node>) -> Self {
-        nodes.into_iter().map(Self::one).fold(NodeState::Gone, |best, node| match (&best, &node) {
-            (NodeState::Ready, _) | (_, NodeState::Gone) => best,
-            (NodeState::NotReady(since), NodeState::NotReady(other)) if since >= other => best,
-            (NodeState::Unreadable | NodeState::Gone | NodeState::NotReady(_), _) => node,
-        })
+        let mut healthiest = NodeState::Gone;
+        for state in nodes.into_iter().map(Self::of_node) {
+            let is_healthier = match (&healthiest, &state) {
+                (NodeState::Ready, _) | (_, NodeState::Gone) => false,
+                // Of two nodes that are not ready, the one that failed later gives the shorter outage.
+                (NodeState::NotReady(best_since), NodeState::NotReady(since)) => since > best_since,
+                (NodeState::Unreadable | NodeState::Gone | NodeState::NotReady(_), _) => true,
+            };
+            if is_healthier {
+                healthiest = state;
+            }
+        }
+        healthiest
     }
 
-    fn one(node: &core::Node) -> Self {
+    fn of_node(node: &core::Node) -> Self {
         let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
         match conditions.into_iter().find(|condition| condition.type_ == "Ready") {
             Some(ready) if ready.status != "True" => {
@@ -72,29 +80,35 @@ impl VolumeAffinity {
         let terms = spec.node_affinity.as_ref().and_then(|affinity| affinity.required.as_ref());
         let terms = terms.map(|required| required.node_selector_terms.as_slice()).unwrap_or_default();
         // A node needs to match only one term, so the volume is pinned only if every term names hosts.
-        let hosts: Option<Vec<BTreeSet<String>>> = terms.iter().map(hosts).collect();
-        match hosts.map(|hosts| hosts.into_iter().flatten().collect::<BTreeSet<_>>()) {
-            Some(hosts) if !hosts.is_empty() => VolumeAffinity::Hosts(hosts),
-            Some(_) | None => VolumeAffinity::Unpinned,
+        let mut all_hosts = BTreeSet::new();
+        for term in terms {
+            let Some(term_hosts) = hosts(term) else { return VolumeAffinity::Unpinned };
+            all_hosts.extend(term_hosts);
         }
+        if all_hosts.is_empty() { VolumeAffinity::Unpinned } else { VolumeAffinity::Hosts(all_hosts) }
     }
 }
 
 /// Returns the hosts that a term is restricted to. Its other requirements can only narrow that set.
 fn hosts(term: &core::NodeSelectorTerm) -> Option<BTreeSet<String>> {
-    let of = |requirements: &Option<Vec<core::NodeSelectorRequirement>>, key: &str| {
-        let named = |it: &&core::NodeSelectorRequirement| it.key == key && it.operator == "In";
-        requirements.iter().flatten().find(named).and_then(|it| it.values.clone())
+    let allowed_values = |requirements: &Option<Vec<core::NodeSelectorRequirement>>, key: &str| {
+        let mut requirements = requirements.iter().flatten();
+        let found = requirements.find(|requirement| requirement.key == key && requirement.operator == "In")?;
+        found.values.clone()
     };
-    let hosts = of(&term.match_expressions, HOSTNAME).or_else(|| of(&term.match_fields, NAME))?;
-    hosts.iter().all(|host| is_label(host)).then(|| hosts.into_iter().collect())
+    let by_label = allowed_values(&term.match_expressions, HOSTNAME);
+    let hosts = by_label.or_else(|| allowed_values(&term.match_fields, NAME))?;
+    if !hosts.iter().all(|host| is_label(host)) {
+        return None;
+    }
+    Some(hosts.into_iter().collect())
 }
 
 /// Returns true if `host` is a valid label value, so that it can be used in a label selector.
 fn is_label(host: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric();
-    let ends = host.starts_with(plain) && host.ends_with(plain);
-    ends && host.len() <= 63 && host.chars().all(|c| plain(c) || "-._".contains(c))
+    let is_alphanumeric = |letter: char| letter.is_ascii_alphanumeric();
+    let has_valid_ends = host.starts_with(is_alphanumeric) && host.ends_with(is_alphanumeric);
+    has_valid_ends && host.len() <= 63 && host.chars().all(|letter| is_alphanumeric(letter) || "-._".contains(letter))
 }
 
 #[cfg(test)]

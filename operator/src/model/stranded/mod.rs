@@ -109,7 +109,7 @@ impl Stranded {
     pub fn describe(&self, service: &Service, ordinal: usize, replaceable: bool) -> String {
         let (claim, pod) = (service.claim_name(ordinal), service.pod_name(ordinal));
         let force = if self.cause.is_bound() { " by force" } else { "" };
-        let what = match (&self.verdict, &service.replace_after_text) {
+        let remedy = match (&self.verdict, &service.replace_after_text) {
             (Verdict::Lost { .. }, _) if !replaceable => format!(
                 "its volume was not created for this resource and may hold data, so it is kept; if the node will not \
                  return, delete volume claim {claim} and pod {pod}{force}"
@@ -142,7 +142,7 @@ impl Stranded {
                 format!("volume claim {claim} has no bound volume, so it is kept")
             }
         };
-        format!("{}; {what}", self.cause)
+        format!("{}; {remedy}", self.cause)
     }
 }
 
@@ -150,13 +150,13 @@ impl Cause {
     /// Returns true if a freshly read `pod` still matches this cause: it has not moved and is not ready.
     pub fn matches(&self, pod: &core::Pod) -> bool {
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
-        let stays = match self {
+        let has_not_moved = match self {
             Cause::Node { name, .. } => node == Some(name.as_str()),
             Cause::Volume { .. } => node.is_none(),
             Cause::Evicted => node.is_some(),
         };
         let is_ready = condition(pod, "Ready").is_some_and(|ready| ready.status == "True");
-        stays && !is_ready
+        has_not_moved && !is_ready
     }
 
     /// Returns true if the pod is bound to a node. Only that node can confirm a graceful deletion.
@@ -185,10 +185,8 @@ impl fmt::Display for Cause {
 
 /// Returns true if the pod's status makes it worth reading its node and volume.
 pub fn may_be_stranded(pod: &core::Pod) -> bool {
-    match pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()) {
-        true => not_ready_since(pod).is_some(),
-        false => scheduler::unschedulable(pod).is_some(),
-    }
+    let is_scheduled = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
+    if is_scheduled { not_ready_since(pod).is_some() } else { scheduler::unschedulable(pod).is_some() }
 }
 
 /// Diagnoses a pod that is bound to a node. Also returns the time since which both have been not ready.
@@ -199,7 +197,7 @@ fn on_node(pod: &core::Pod, name: &str, node: &NodeState) -> Option<(Cause, Time
         NodeState::Ready => None,
         NodeState::Unreadable => is_evicted(pod).then_some((Cause::Evicted, since)),
         NodeState::Gone => Some((cause(true), since)),
-        NodeState::NotReady(node) => Some((cause(false), since.max(*node))),
+        NodeState::NotReady(node_since) => Some((cause(false), since.max(*node_since))),
     }
 }
 
@@ -208,21 +206,22 @@ fn on_node(pod: &core::Pod, name: &str, node: &NodeState) -> Option<(Cause, Time
 /// If all hosts of the volume are unreachable, the scheduler's reasons for rejecting other nodes do not matter: the pod
 /// could not run there anyway.
 fn unscheduled(pod: &core::Pod, evidence: &Evidence) -> Option<(Cause, Timestamp)> {
-    let named = match scheduler::unschedulable(pod)? {
+    let scheduler_blames_volume = match scheduler::unschedulable(pod)? {
         Unschedulable::ByVolume => true,
         Unschedulable::Otherwise => false,
     };
     let since = since(pod, condition(pod, "PodScheduled")?)?;
-    let unknown = || named.then(|| (Cause::Volume { hosts: BTreeMap::new() }, since));
+    // If the hosts or their states are unknown, only the scheduler's message can point to the volume.
+    let without_hosts = || scheduler_blames_volume.then(|| (Cause::Volume { hosts: BTreeMap::new() }, since));
     match &evidence.affinity {
-        VolumeAffinity::Unreadable | VolumeAffinity::Unbound | VolumeAffinity::Unpinned => unknown(),
+        VolumeAffinity::Unreadable | VolumeAffinity::Unbound | VolumeAffinity::Unpinned => without_hosts(),
         VolumeAffinity::Hosts(_) => {
             let mut hosts = BTreeMap::new();
             for (name, node) in &evidence.hosts {
                 match node {
                     // The host is up. It is probably full or cordoned.
                     NodeState::Ready => return None,
-                    NodeState::Unreadable => return unknown(),
+                    NodeState::Unreadable => return without_hosts(),
                     NodeState::Gone => hosts.insert(name.clone(), true),
                     NodeState::NotReady(_) => hosts.insert(name.clone(), false),
                 };
@@ -240,22 +239,27 @@ fn verdict(pod: &core::Pod, evidence: &Evidence, since: Timestamp, now: Timestam
         VolumeAffinity::Unpinned => return Verdict::Keep(KeepReason::Reachable),
         VolumeAffinity::Hosts(hosts) => hosts,
     };
+
+    // The volume is lost only if each of its hosts, and the pod's own node, is known to be gone or not ready.
     let mut since = since;
     for node in evidence.hosts.values().chain(evidence.own.as_ref().map(|(_, node)| node)) {
         match node {
             NodeState::Unreadable => return Verdict::Keep(KeepReason::Forbidden("get and list nodes")),
             NodeState::Ready => return Verdict::Keep(KeepReason::Reachable),
             NodeState::Gone => {}
-            NodeState::NotReady(node) => since = since.max(*node),
+            NodeState::NotReady(node_since) => since = since.max(*node_since),
         }
     }
+
     let uid = pod.metadata.uid.clone().unwrap_or_default();
-    let outage = evidence.outage.clone().filter(|outage| outage.pod == uid && outage.hosts == *hosts);
-    let outage = outage.unwrap_or_else(|| {
-        // The API server stores times in whole seconds.
-        let since = Timestamp::from_second(now.as_second()).unwrap_or(now);
-        Outage { pod: uid, hosts: hosts.clone(), since: Time(since) }
-    });
+    let outage = match &evidence.outage {
+        Some(recorded) if recorded.pod == uid && recorded.hosts == *hosts => recorded.clone(),
+        Some(_) | None => {
+            // The API server stores times in whole seconds.
+            let start = Timestamp::from_second(now.as_second()).unwrap_or(now);
+            Outage { pod: uid, hosts: hosts.clone(), since: Time(start) }
+        }
+    };
     let lasted = lasted(since.max(outage.since.0), now);
     Verdict::Lost { outage, lasted }
 }
@@ -281,7 +285,7 @@ fn not_ready_since(pod: &core::Pod) -> Option<Timestamp> {
 /// Returns true if the taint manager is evicting the pod, as it does when a node stops responding.
 fn is_evicted(pod: &core::Pod) -> bool {
     let disruption = condition(pod, "DisruptionTarget").filter(|condition| condition.status == "True");
-    let by_taint = disruption.is_some_and(|it| it.reason.as_deref() == Some("DeletionByTaintManager"));
+    let by_taint = disruption.is_some_and(|condition| condition.reason.as_deref() == Some("DeletionByTaintManager"));
     by_taint && pod.metadata.deletion_timestamp.is_some()
 }
 

@@ -23,7 +23,8 @@ pub enum Unschedulable {
 
 /// Returns the reason why the pod is unschedulable, or `None` if the scheduler has not marked it so.
 pub fn unschedulable(pod: &core::Pod) -> Option<Unschedulable> {
-    let condition = pod.status.as_ref()?.conditions.iter().flatten().find(|it| it.type_ == "PodScheduled")?;
+    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+    let condition = conditions.find(|condition| condition.type_ == "PodScheduled")?;
     if condition.status != "False" || condition.reason.as_deref() != Some("Unschedulable") {
         return None;
     }

@@ -12,7 +12,8 @@ pub fn offenders<'a>(
     configuration: &Configuration,
     reports: impl Iterator<Item = &'a StatusReport>,
 ) -> BTreeSet<ReplicaId> {
-    let (verifier, mut offenders) = (Ed25519::default(), BTreeSet::new());
+    let verifier = Ed25519::default();
+    let mut offenders = BTreeSet::new();
     // A correct replica has at most one proof for each slot. The limit bounds the work that a faulty one can cause.
     let slots = configuration.next_slot().get() as usize;
     for status in reports.filter_map(|report| report.byzantine.as_ref()) {

@@ -28,36 +28,48 @@ const WITNESSED_LAG: u64 = 512;
 pub fn establish(observed: &mut Observed, service: Option<(&Genesis, &Configuration)>, aged: BTreeSet<usize>) {
     let mut facts = Facts { strangers: strangers(observed, service), aged, ..Facts::default() };
     if let Some((genesis, configuration)) = service {
-        facts.faulty = evidence::offenders(
-            genesis.service,
-            configuration,
-            observed.details.all_reports().map(|(_, report)| report),
-        );
+        // Evidence proves itself, so it counts even in the report of a stranger.
+        let reports = observed.details.all_reports().map(|(_, report)| report);
+        facts.faulty = evidence::offenders(genesis.service, configuration, reports);
     }
+
     // Without its claim, a pod's identity cannot be checked.
     let Observed { details, claims, pods, sites, .. } = observed;
     details.reports.retain(|ordinal, _| claims.contains_key(ordinal) && !facts.strangers.contains(ordinal));
+
+    // Each replica starts with only what it may say about itself.
     for (ordinal, pod) in pods.iter_mut() {
         pod.replica = details.reports.get(ordinal).map(self_report);
+        // A replica controls its own probes, and could hold up a rollout by never staying ready for long.
         pod.stable |= facts.aged.contains(ordinal);
     }
     sites.replicas = details.remote_reports.iter().map(|(place, report)| (*place, self_report(report))).collect();
+
+    // The rest is filled in from what f+1 voters agree on.
     if let Some((genesis, configuration)) = service {
         keep_witnesses(&mut details.remote_reports, genesis, configuration);
-        let report_of = |id| details.all_reports().map(|(_, report)| report).find(|it| it.status.replica == id);
+        let report_of = |id| details.all_reports().map(|(_, report)| report).find(|report| report.status.replica == id);
         let voters = ReportSet::voters(configuration, report_of);
         record_agreed(&voters, configuration, &mut facts);
         let leader = voters.agree(|report| report.status.leader);
         let deployment = voters.agree(|report| Some(&report.machine.as_ref()?.deployment)).cloned().map(Box::new);
-        let remote = sites.replicas.values_mut().filter(|it| it.service.is_none_or(|id| id == genesis.service));
-        for replica in pods.values_mut().filter_map(|pod| pod.replica.as_mut()).chain(remote) {
+
+        let local = pods.values_mut().filter_map(|pod| pod.replica.as_mut());
+        let remote =
+            sites.replicas.values_mut().filter(|replica| replica.service.is_none_or(|id| id == genesis.service));
+        for replica in local.chain(remote) {
             replica.is_leader = Some(replica.id) == leader;
             replica.deployment = deployment.clone();
             replica.caught_up &= voters.confirm(|report| sees_caught_up(&report.status, replica.id));
             correct(replica, genesis, &facts);
         }
-        if !voters.confirm(|report| report.timer_failure.as_ref().is_some_and(|failure| failure.is_recent())) {
-            details.reports.values_mut().for_each(|report| report.timer_failure = None);
+
+        let are_timers_failing =
+            voters.confirm(|report| report.timer_failure.as_ref().is_some_and(|failure| failure.is_recent()));
+        if !are_timers_failing {
+            for report in details.reports.values_mut() {
+                report.timer_failure = None;
+            }
         }
     }
     observed.byzantine = Some(facts);
@@ -65,37 +77,50 @@ pub fn establish(observed: &mut Observed, service: Option<(&Genesis, &Configurat
 
 /// Keeps the reports of at most f voters of each other site.
 fn keep_witnesses(remote: &mut BTreeMap<usize, StatusReport>, genesis: &Genesis, configuration: &Configuration) {
-    let mut counts = BTreeMap::<usize, usize>::new();
+    let mut voters_by_site = BTreeMap::<usize, usize>::new();
     remote.retain(|place, StatusReport { status, .. }| {
-        let count = counts.entry(place / REMOTE).or_default();
-        let votes =
+        let is_voter =
             status.service == Some(genesis.service) && configuration.voters().values().any(|id| *id == status.replica);
-        *count += usize::from(votes);
-        votes && *count <= configuration.liars_max()
+        if !is_voter {
+            return false;
+        }
+        let site = place / REMOTE;
+        let voters = voters_by_site.entry(site).or_default();
+        *voters += 1;
+        *voters <= configuration.liars_max()
     });
 }
 
+/// Returns the pods that report another service, or an identity that they cannot have.
 fn strangers(observed: &Observed, service: Option<(&Genesis, &Configuration)>) -> BTreeSet<usize> {
     let reports = &observed.details.reports;
-    let recorded = |ordinal: &usize| observed.claims.get(ordinal).and_then(|claim| claim.replica);
+    let recorded_identity = |ordinal: &usize| observed.claims.get(ordinal).and_then(|claim| claim.replica);
+    // A pod whose claim records no identity yet may report any that nobody else has, had or asks for.
     let is_taken = |ordinal: &usize, id: ReplicaId| {
-        let mut rivals = reports.iter().filter(|(other, _)| *other != ordinal && recorded(other).is_none());
-        observed.claims.values().any(|claim| claim.replica == Some(id))
-            || rivals.any(|(_, report)| report.status.replica == id)
-            || service.is_some_and(|(_, configuration)| configuration.removed().values().any(|gone| *gone == id))
+        let is_on_a_claim = observed.claims.values().any(|claim| claim.replica == Some(id));
+        let mut other_new_pods =
+            reports.iter().filter(|(other, _)| *other != ordinal && recorded_identity(other).is_none());
+        let is_contested = other_new_pods.any(|(_, report)| report.status.replica == id);
+        let was_removed =
+            service.is_some_and(|(_, configuration)| configuration.removed().values().any(|removed| *removed == id));
+        is_on_a_claim || is_contested || was_removed
     };
-    let is_stranger = |ordinal: &usize, status: &ReplicaStatus| {
-        let is_foreign = status.service.zip(service).is_some_and(|(found, (genesis, _))| found != genesis.service);
-        match recorded(ordinal) {
-            Some(id) => id != status.replica || is_foreign,
-            None => is_taken(ordinal, status.replica) || is_foreign,
+
+    let mut strangers = BTreeSet::new();
+    for (ordinal, StatusReport { status, .. }) in reports {
+        let has_wrong_identity = match recorded_identity(ordinal) {
+            Some(id) => id != status.replica,
+            None => is_taken(ordinal, status.replica),
+        };
+        let has_wrong_service = match (status.service, service) {
+            (Some(reported), Some((genesis, _))) => reported != genesis.service,
+            _ => false,
+        };
+        if has_wrong_identity || has_wrong_service {
+            strangers.insert(*ordinal);
         }
-    };
-    reports
-        .iter()
-        .filter(|(ordinal, report)| is_stranger(ordinal, &report.status))
-        .map(|(ordinal, _)| *ordinal)
-        .collect()
+    }
+    strangers
 }
 
 /// Returns what a replica says about itself, without the parts that would affect others or put its text into the
@@ -106,10 +131,15 @@ fn self_report(report: &StatusReport) -> Replica {
         let text = if resolved { "reports that it rebuilt its state" } else { "reports that its state is wrong" };
         Diverged { resolved, text: format!("{text}; kubectl lockstep why shows the details") }
     });
+    // The flag `retired` would keep other volumes from being replaced, so it counts only as being not ready.
+    let not_ready = match replica.not_ready {
+        None if replica.retired => Some(NotReadyCode::Retired),
+        reported => reported,
+    };
     Replica {
         is_leader: false,
         connected_peers: BTreeSet::new(),
-        not_ready: replica.not_ready.or(replica.retired.then_some(NotReadyCode::Retired)),
+        not_ready,
         retired: false,
         diverged,
         deployment: None,
@@ -120,16 +150,21 @@ fn self_report(report: &StatusReport) -> Replica {
 /// Replaces a replica's account of its service, and checks that it is in contact with the others.
 fn correct(replica: &mut Replica, genesis: &Genesis, facts: &Facts) {
     let Some(members) = &facts.members else { return };
-    let votes = members.configuration.voters().values().any(|id| *id == replica.id);
+    let is_voter = members.configuration.voters().values().any(|id| *id == replica.id);
     // A voter that keeps asking for the genesis must not take every turn of a running service. It gets the genesis in
     // the background instead.
     let is_running = facts.is_confirmed || members.configuration.epoch() > Epoch::FIRST;
-    if replica.service.is_none() && votes && is_running {
-        (replica.service, replica.not_ready) = (Some(genesis.service), Some(NotReadyCode::NotBootstrapped));
+    if replica.service.is_none() && is_voter && is_running {
+        replica.service = Some(genesis.service);
+        replica.not_ready = Some(NotReadyCode::NotBootstrapped);
     }
+
     let is_bootstrapped = replica.service.is_some();
+    // A replica without a membership counts as loading, and is waited for. Once a quorum reports one, that must end.
+    let has_members = is_bootstrapped && (members.settled || replica.members.is_some());
     replica.genesis = is_bootstrapped.then(|| genesis.clone());
-    replica.members = (is_bootstrapped && (members.settled || replica.members.is_some())).then(|| members.clone());
+    replica.members = has_members.then(|| members.clone());
+
     if !facts.connected.contains(&replica.id) {
         replica.not_ready.get_or_insert(NotReadyCode::NoLeader);
     }
@@ -152,10 +187,14 @@ fn record_agreed(voters: &ReportSet<'_, StatusReport>, configuration: &Configura
     let settled = voters.count(is_current) >= configuration.quorum();
     facts.members = Some(Members { configuration: configuration.clone(), settled });
     facts.is_confirmed = voters.confirm(is_current);
+
     let members = configuration.members().map(|(_, id)| id);
     facts.connected = members.filter(|id| voters.confirm(|report| sees_connected(&report.status, *id))).collect();
+
+    // The size of the state changes all the time, so the voters need to agree only on the other parts.
     let summary = |usage: Usage| {
-        (usage.quota_bytes, usage.quota_automatic, usage.is_nearly_full(), usage.retention.map(|it| it.periods))
+        let periods = usage.retention.map(|retention| retention.periods);
+        (usage.quota_bytes, usage.quota_automatic, usage.is_nearly_full(), periods)
     };
     facts.usage = voters.representative(|report| report.usage, summary, |usage| usage.state_bytes);
 }

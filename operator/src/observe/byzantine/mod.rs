@@ -41,9 +41,14 @@ pub async fn examine(service: &Service, observed: &mut Observed, epochs: &mut Ep
 
 /// Returns the recorded genesis. While a service is being adopted, its genesis comes from the Secret.
 fn genesis<'a>(service: &'a Service, observed: &'a Observed) -> Option<&'a Genesis> {
-    service.recorded.as_ref().or_else(|| observed.admin_key.genesis_of(service_to_adopt(service, observed)?))
+    if let Some(genesis) = &service.recorded {
+        return Some(genesis);
+    }
+    let adopted = service_to_adopt(service, observed)?;
+    observed.admin_key.genesis_of(adopted)
 }
 
+/// Returns the pods that are older than [`STARTUP_TIME`].
 fn aged(observed: &Observed, now: Timestamp) -> BTreeSet<usize> {
     let is_aged = |created: Timestamp| now > created && now.duration_since(created).unsigned_abs() > STARTUP_TIME;
     let pods = observed.details.pods.iter();

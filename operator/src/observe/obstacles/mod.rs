@@ -17,7 +17,7 @@ use crate::cluster::context::Context;
 use crate::cluster::events::{is_warning, newest_event};
 use crate::conditions::{DEGRADED, Draft, Report};
 use crate::decide::Wait;
-use crate::model::observed::{OVERDUE_AFTER, Observed, set_uid};
+use crate::model::observed::{Claim, OVERDUE_AFTER, Observed, set_uid};
 use crate::model::problem::{self, Problem, quoted};
 use crate::model::validate::Service;
 
@@ -41,6 +41,7 @@ impl Report for Obstacles {
 
 /// Returns the lowest ordinal whose pod the resource's StatefulSet should have created.
 pub fn missing_pod(service: &Service, observed: &Observed) -> Option<usize> {
+    // A StatefulSet that the resource does not control owes it no pods.
     set_uid(observed.stateful_set()?, &service.owner.uid)?;
     let exists = |ordinal: &usize| observed.pods.contains_key(ordinal) || observed.foreign_pods.contains_key(ordinal);
     (0..observed.size?).find(|ordinal| !exists(ordinal))
@@ -50,21 +51,27 @@ pub fn missing_pod(service: &Service, observed: &Observed) -> Option<usize> {
 pub async fn find(context: &Context, service: &Service, observed: &Observed, missing_for: Duration) -> Obstacles {
     let mut found = Obstacles::default();
     // A restarted operator must not withdraw its predecessor's report for the length of the grace period.
-    let reported =
+    let was_reported =
         service.status.condition(DEGRADED).is_some_and(|degraded| degraded.reason == Reason::PodsRejected.as_str());
-    if let Some((set, ordinal)) = observed.stateful_set().zip(missing_pod(service, observed))
-        && (reported || missing_for >= MISSING_GRACE)
+    if let Some(set) = observed.stateful_set()
+        && let Some(ordinal) = missing_pod(service, observed)
+        && (was_reported || missing_for >= MISSING_GRACE)
     {
         found = missing(context, service, observed, set, ordinal, missing_for).await;
     }
     found.problems.extend(pods::problems(context, service, observed).await);
-    found.problems.extend(failed_expansion(context, service, observed).await);
+    if let Some(problem) = failed_expansion(context, service, observed).await {
+        found.problems.push(problem);
+    }
     found
 }
 
 /// Returns a problem if a `wait` that only Kubernetes can end has lasted too long.
 pub fn stalled(service: &Service, wait: &Wait, waited: Duration) -> Option<Problem> {
-    let remedy = wait.stall_remedy().filter(|_| waited >= Wait::STALLED_AFTER)?;
+    if waited < Wait::STALLED_AFTER {
+        return None;
+    }
+    let remedy = wait.stall_remedy()?;
     let message =
         format!("{}; this has taken over {} minutes: {remedy}", wait.describe(service), Wait::STALLED_MINUTES);
     Some(Problem { reason: Reason::Stalled, message })
@@ -81,60 +88,75 @@ async fn missing(
     ordinal: usize,
     missing_for: Duration,
 ) -> Obstacles {
-    let (pod, claim) = (service.pod_name(ordinal), service.claim_name(ordinal));
-    let only = |reason, message| Obstacles { problems: vec![Problem { reason, message }], may_create: false };
+    let pod = service.pod_name(ordinal);
+    let claim = service.claim_name(ordinal);
+    let is_overdue = missing_for > OVERDUE_AFTER;
+    let blocked = |reason, message| Obstacles { problems: vec![Problem { reason, message }], may_create: false };
+
+    // The StatefulSet creates the claim before the pod.
     match observed.claims.get(&ordinal) {
         Some(found) if found.terminating => {
             let message =
                 format!("pod {pod} cannot be created until volume claim {claim} is gone; check its finalizers");
-            return if missing_for > OVERDUE_AFTER { only(Reason::PodsStuck, message) } else { Obstacles::default() };
+            return if is_overdue { blocked(Reason::PodsStuck, message) } else { Obstacles::default() };
         }
         Some(_) => {}
         None => {
             if let Ok(Verdict::Rejected(why)) = admission::claim(context, service, set, ordinal).await {
-                return only(
+                return blocked(
                     Reason::PodsRejected,
                     format!("volume claim {claim} is rejected: {}", problem::explain(&why)),
                 );
             }
         }
     }
+
     let verdict = admission::pod(context, service, set, ordinal, None).await.unwrap_or(Verdict::Unknown);
     let problem = match verdict {
         Verdict::Rejected(why) => {
-            return only(Reason::PodsRejected, format!("pod {pod} is rejected: {}", problem::explain(&why)));
+            return blocked(Reason::PodsRejected, format!("pod {pod} is rejected: {}", problem::explain(&why)));
         }
         Verdict::Exists if lacks_labels(context, service, &pod).await => {
-            return only(Reason::PodsStuck, format!("pod {pod} exists but lacks the replicas' labels; delete it"));
+            return blocked(Reason::PodsStuck, format!("pod {pod} exists but lacks the replicas' labels; delete it"));
         }
         Verdict::Exists => None,
-        Verdict::Admitted if missing_for <= OVERDUE_AFTER => None,
+        Verdict::Admitted if !is_overdue => None,
         // The StatefulSet controller is another user than the operator, so a policy may treat it differently.
         Verdict::Admitted | Verdict::Unknown => match newest_event(context, service, &set.metadata, is_warning).await {
-            Some(why) => Some((Reason::PodsRejected, format!("pod {pod} is rejected: {}", problem::explain(&why)))),
-            None => (missing_for > OVERDUE_AFTER).then(|| {
-                (Reason::PodsStuck, format!("Kubernetes does not create pod {pod}; check kube-controller-manager"))
-            }),
+            Some(why) => {
+                let message = format!("pod {pod} is rejected: {}", problem::explain(&why));
+                Some(Problem { reason: Reason::PodsRejected, message })
+            }
+            None if is_overdue => {
+                let message = format!("Kubernetes does not create pod {pod}; check kube-controller-manager");
+                Some(Problem { reason: Reason::PodsStuck, message })
+            }
+            None => None,
         },
     };
-    let problems = problem.map(|(reason, message)| Problem { reason, message }).into_iter().collect();
+    let problems = problem.into_iter().collect();
     Obstacles { problems, may_create: true }
 }
 
-/// Returns true if a pod of this name exists that the StatefulSet does not select.
+/// Returns true if the StatefulSet does not select the pod of this name, which the caller knows to exist.
 async fn lacks_labels(context: &Context, service: &Service, name: &str) -> bool {
     let api: Api<Pod> = Api::namespaced(context.client.clone(), &service.namespace);
     let selected = ListParams::default().labels(&crate::build::selector_text(&service.name));
-    api.list(&selected.fields(&format!("metadata.name={name}"))).await.is_ok_and(|pods| pods.items.is_empty())
+    let selected_with_name = selected.fields(&format!("metadata.name={name}"));
+    api.list(&selected_with_name).await.is_ok_and(|pods| pods.items.is_empty())
 }
 
 /// Reports the first claim whose expansion has failed.
 async fn failed_expansion(context: &Context, service: &Service, observed: &Observed) -> Option<Problem> {
-    let (ordinal, _) = observed.claims.range(..service.replicas).find(|(_, claim)| {
-        claim.capacity.zip(claim.request).is_some_and(|(capacity, request)| capacity < request.min(service.size_bytes))
-    })?;
-    let failed = |event: &Event| is_warning(event) && event.reason.as_deref() == Some("VolumeResizeFailed");
-    let why = newest_event(context, service, &observed.details.claims.get(ordinal)?.metadata, failed).await?;
+    let should_grow = |claim: &Claim| match (claim.capacity, claim.request) {
+        // A request beyond the spec's size does not count, so that reverting the spec ends the problem.
+        (Some(capacity), Some(request)) => capacity < request.min(service.size_bytes),
+        _ => false,
+    };
+    let (ordinal, _) = observed.claims.range(..service.replicas).find(|(_, claim)| should_grow(claim))?;
+    let claim = observed.details.claims.get(ordinal)?;
+    let is_failure = |event: &Event| is_warning(event) && event.reason.as_deref() == Some("VolumeResizeFailed");
+    let why = newest_event(context, service, &claim.metadata, is_failure).await?;
     let message = format!(
         "volume claim {} does not grow: {}; repair the storage, or revert spec.storage.size",
         service.claim_name(*ordinal),

@@ -23,11 +23,12 @@ pub async fn problems(context: &Context, service: &Service, observed: &Observed)
     for (ordinal, pod) in observed.pods.iter().filter(|(_, pod)| !pod.terminating && pod.stranded.is_none()) {
         let Some(details) = observed.details.pods.get(ordinal) else { continue };
         let cause = match &pod.replica {
-            Some(replica) => (pod.overdue && replica.not_ready.is_none()).then(|| {
+            Some(replica) if pod.overdue && replica.not_ready.is_none() => Some(
                 "its replica is ready but the pod is not, so it gets no clients; check its node, its other containers \
                  and its readiness gates"
-                    .to_owned()
-            }),
+                    .to_owned(),
+            ),
+            Some(_) => None,
             None => cause(context, service, pod, details, observed.details.claims.get(ordinal)).await,
         };
         if let Some(cause) = cause {
@@ -52,23 +53,26 @@ async fn cause(
     let status = details.status.as_ref()?;
     let created = details.metadata.creation_timestamp.as_ref();
     let is_old = created.is_some_and(|created| Timestamp::now().duration_since(created.0) >= PENDING_GRACE);
-    if let Some(claim) = claim.filter(|_| is_old || pod.unschedulable)
+    let is_past_grace = is_old || pod.unschedulable;
+
+    // The causes are tried in the order in which a pod starts: its volume, its node, its containers, and the network.
+    if is_past_grace
+        && let Some(claim) = claim
         && let Some(cause) = claim_cause(context, service, claim).await
     {
         return Some(cause);
     }
     let mut conditions = status.conditions.iter().flatten();
-    if let Some(unscheduled) = conditions.find(|it| it.type_ == "PodScheduled" && it.status == "False")
-        && (is_old || pod.unschedulable)
-    {
+    let unscheduled = conditions.find(|condition| condition.type_ == "PodScheduled" && condition.status == "False");
+    if is_past_grace && let Some(unscheduled) = unscheduled {
         return Some(format!(
             "the pod is not scheduled: {}; provide a node that fits, or change the resources, node selector, \
              tolerations or affinity in spec.pod",
             quoted(unscheduled.message.as_deref().unwrap_or("no reason given"))
         ));
     }
-    let containers = || status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
-    if let Some(cause) = containers().find_map(container_cause) {
+    let containers = status.init_container_statuses.iter().chain(&status.container_statuses);
+    if let Some(cause) = containers.flatten().find_map(container_cause) {
         return Some(cause);
     }
     if is_old && status.phase.as_deref() == Some("Pending") {
@@ -79,15 +83,18 @@ async fn cause(
             None => pod.overdue.then(|| "the pod is still pending; see kubectl describe pod".to_owned()),
         };
     }
-    let started = status.container_statuses.iter().flatten().all(|container| container.started == Some(true));
-    (pod.overdue && started && status.phase.as_deref() == Some("Running")).then(|| {
-        format!(
+    let all_started = status.container_statuses.iter().flatten().all(|container| container.started == Some(true));
+    let is_running = all_started && status.phase.as_deref() == Some("Running");
+    if pod.overdue && is_running {
+        return Some(format!(
             "the pod runs, but the operator gets no response on port {CLIENT_PORT}; allow that in your \
              NetworkPolicies, and put the operator in the same service mesh"
-        )
-    })
+        ));
+    }
+    None
 }
 
+/// Explains why a claim has no volume, if its phase and its events show that.
 async fn claim_cause(context: &Context, service: &Service, claim: &PersistentVolumeClaim) -> Option<String> {
     match claim.status.as_ref()?.phase.as_deref()? {
         "Lost" => Some("the volume claim has lost its volume; restore the PersistentVolume".to_owned()),
@@ -107,9 +114,11 @@ async fn claim_cause(context: &Context, service: &Service, claim: &PersistentVol
     }
 }
 
-/// The text is the same in every phase of Kubernetes' retries, so that the status does not change with them.
+/// Explains why a container does not run. The text is the same in every phase of Kubernetes' retries, so that the
+/// status does not change with them.
 fn container_cause(container: &ContainerStatus) -> Option<String> {
-    let (name, state) = (&container.name, container.state.as_ref()?);
+    let name = &container.name;
+    let state = container.state.as_ref()?;
     let waiting = state.waiting.as_ref();
     match waiting.and_then(|waiting| waiting.reason.as_deref()) {
         Some("ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName") => Some(format!(
@@ -123,7 +132,10 @@ fn container_cause(container: &ContainerStatus) -> Option<String> {
         _ => {
             let last = state.terminated.as_ref().or_else(|| container.last_state.as_ref()?.terminated.as_ref())?;
             let crashes = !container.ready && container.restart_count > 0 && last.exit_code != 0;
-            crashes.then(|| match last.reason.as_deref() {
+            if !crashes {
+                return None;
+            }
+            Some(match last.reason.as_deref() {
                 Some("OOMKilled") => {
                     format!("container {name} exceeds its memory limit; raise it in spec.pod.resources")
                 }
