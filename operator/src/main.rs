@@ -62,12 +62,14 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 // The operator mostly waits for I/O, and each additional thread would hold memory of its own.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
+    // The operator runs its own executable with this argument to pull code from a registry.
     if std::env::args_os().nth(1).is_some_and(|argument| argument == code::puller::ARGUMENT) {
         return code::puller::serve().await.unwrap_or_else(|error| {
             eprintln!("lockstep-operator: pull failed: {error}");
             ExitCode::FAILURE
         });
     }
+
     let args = Args::parse();
     let filter = match EnvFilter::try_new(&args.log_level) {
         Ok(filter) => filter,
@@ -85,6 +87,7 @@ async fn main() -> ExitCode {
         LogFormat::Text => log.init(),
         LogFormat::Json => log.json().flatten_event(true).with_current_span(false).with_span_list(false).init(),
     }
+
     match run(args).await {
         Ok(code) => code,
         Err(error) => {
@@ -94,10 +97,12 @@ async fn main() -> ExitCode {
     }
 }
 
+/// Runs the controller until a stop signal arrives or the lease is lost.
 async fn run(args: Args) -> Result<ExitCode, String> {
     let server = lockstep_telemetry::Server::bind(args.listen, METRICS_CONNECTIONS_MAX)
         .map_err(|error| format!("failed to listen on {}: {error}; choose another --listen", args.listen))?;
     let stopping = stop_signal().map_err(|error| format!("failed to install signal handlers: {error}"))?;
+
     let mut config = Config::infer()
         .await
         .map_err(|error| format!("failed to find a cluster: {error}; run inside one, or set KUBECONFIG"))?;
@@ -107,14 +112,17 @@ async fn run(args: Args) -> Result<ExitCode, String> {
             .map_err(|error| format!("failed to create a Kubernetes client: {error}"))
     };
     let client = client_of(config.clone())?;
+    // This is for the second client, `Context::no_retry`.
     config.default_retry = false;
+
     let metrics = Metrics::default();
     let lease_namespace = args.lease_namespace.as_deref().or(args.namespace.as_deref());
     let lease_namespace = lease_namespace.unwrap_or(client.default_namespace()).to_owned();
     let lease = (!args.no_leader_election).then(|| (lease_namespace.clone(), args.lease_name.clone()));
     let readiness = Readiness::default();
     readiness.set(Some("the operator is starting"));
-    tokio::spawn(Needs { client: client.clone(), namespace: args.namespace.clone(), lease }.watch(readiness.clone()));
+    let needs = Needs { client: client.clone(), namespace: args.namespace.clone(), lease };
+    tokio::spawn(needs.watch(readiness.clone()));
     tokio::spawn(server.with_readiness(readiness).serve(metrics.registry()));
 
     let identity = args.identity.clone().unwrap_or_else(|| format!("lockstep-operator-{:08x}", rand::random::<u32>()));
@@ -169,7 +177,8 @@ async fn run(args: Args) -> Result<ExitCode, String> {
 /// Returns a channel that becomes true after SIGTERM or SIGINT.
 fn stop_signal() -> std::io::Result<watch::Receiver<bool>> {
     let (sender, receiver) = watch::channel(false);
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::spawn(async move {
         tokio::select! {
             _ = terminate.recv() => {}

@@ -4,18 +4,21 @@
 
 use lockstep_api::reason::Reason;
 
+use super::list::List;
 use super::{BACKED_UP, DEGRADED, DELIVERING, Draft, PROGRESSING, READY, RECONCILING, STALLED, WEB_CONFIGURED};
 use crate::model::problem::Problem;
 
 /// Adds at most one of the two conditions. Degraded must not have the warnings of running replicas yet.
 pub fn add(draft: &mut Draft<'_>) {
-    let found = stalled(draft).map(|cause| (STALLED, cause)).or_else(|| Some((RECONCILING, reconciling(draft)?)));
-    if let Some((type_, Problem { reason, message })) = found {
-        draft.list.push(type_, true, reason, &message);
+    if let Some(Problem { reason, message }) = stalled(draft) {
+        draft.list.push(STALLED, true, reason, &message);
+    } else if let Some(Problem { reason, message }) = reconciling(draft) {
+        draft.list.push(RECONCILING, true, reason, &message);
     }
 }
 
-/// A tool fails a deployment at once for this condition, so it leaves out what usually passes by itself.
+/// Returns the cause for Stalled. A tool fails a deployment at once for this condition, so it leaves out what usually
+/// passes by itself.
 fn stalled(Draft { observed, list, .. }: &Draft<'_>) -> Option<Problem> {
     // A node may be added for a pod that cannot be scheduled.
     let cannot_run = observed.pods.values().any(|pod| pod.overdue && pod.stuck.is_some() && !pod.unschedulable);
@@ -33,22 +36,29 @@ fn stalled(Draft { observed, list, .. }: &Draft<'_>) -> Option<Problem> {
         | Reason::StoreNearlyFull => false,
         reason => reason.remedy().is_some(),
     };
-    let degraded = list.cause(DEGRADED, true).filter(|_| !list.holds(READY));
-    [degraded, list.cause(DELIVERING, false), list.cause(WEB_CONFIGURED, false), list.cause(BACKED_UP, false)]
-        .into_iter()
-        .flatten()
-        .find(needs_administrator)
+    let degraded = if list.holds(READY) { None } else { list.cause(DEGRADED, true) };
+    degraded.into_iter().chain(unmet_features(list)).find(needs_administrator)
 }
 
+/// Returns the causes of the conditions that are not true for the worker, the issuers and the backups.
+fn unmet_features(list: &List<'_>) -> impl Iterator<Item = Problem> {
+    [DELIVERING, WEB_CONFIGURED, BACKED_UP].into_iter().filter_map(|type_| list.cause(type_, false))
+}
+
+/// Returns the cause for Reconciling: what the operator is doing, or else a feature that has not started yet.
 fn reconciling(Draft { service, list, .. }: &Draft<'_>) -> Option<Problem> {
+    if let Some(cause) = list.cause(PROGRESSING, true) {
+        return Some(cause);
+    }
+    if service.is_stopped() {
+        return None;
+    }
+
     let is_scheduled = service.backup.as_ref().is_some_and(|settings| settings.schedule.is_some());
     let is_pending = |cause: &Problem| match cause.reason {
         Reason::WaitingToDeliver | Reason::FetchingKeys | Reason::WaitingForArchive | Reason::BackupStuck => true,
         Reason::NoBackup => is_scheduled,
         _ => false,
     };
-    let companions = [list.cause(DELIVERING, false), list.cause(WEB_CONFIGURED, false), list.cause(BACKED_UP, false)]
-        .into_iter()
-        .flatten();
-    list.cause(PROGRESSING, true).or_else(|| companions.filter(|_| !service.is_stopped()).find(is_pending))
+    unmet_features(list).find(is_pending)
 }

@@ -14,22 +14,26 @@ impl Report for Facts {
         let Some(genesis) = &service.recorded else { return };
         if self.faulty.is_empty() && !self.is_confirmed {
             // The replicas that hold the evidence may be down.
-            return list.keep(REPLICA_FAULTY);
+            list.keep(REPLICA_FAULTY);
+            return;
         }
-        let each: Vec<String> = self.faulty.iter().map(|id| describe(service, observed, *id)).collect();
-        let problem =
-            (!each.is_empty()).then(|| Problem { reason: Reason::ConflictingVotes, message: each.join("; ") });
-        match &problem {
-            Some(Problem { reason, message }) => list.push(REPLICA_FAULTY, true, *reason, message),
-            None => list.push(REPLICA_FAULTY, false, Reason::NoEvidence, "there is no evidence against a member"),
+
+        if self.faulty.is_empty() {
+            list.push(REPLICA_FAULTY, false, Reason::NoEvidence, "there is no evidence against a member");
+        } else {
+            let descriptions: Vec<String> = self.faulty.iter().map(|id| describe(service, observed, *id)).collect();
+            let message = descriptions.join("; ");
+            list.push(REPLICA_FAULTY, true, Reason::ConflictingVotes, &message);
+            problems.push(Problem { reason: Reason::ConflictingVotes, message });
         }
+
+        // A faulty voter may be ready, but the service cannot count on it as a spare.
         let is_sound = |place: usize, id| observed.is_ready(place, genesis) && !self.faulty.contains(id);
         let sound = observed.everywhere().filter(|(place, replica)| is_sound(*place, &replica.id)).count();
         if list.holds(FAULT_TOLERANT) && sound <= observed.members(genesis).configuration.quorum() {
             let message = format!("{sound} replicas are ready and not known to be faulty; none may fail");
             list.push(FAULT_TOLERANT, false, Reason::NoSpareReplica, &message);
         }
-        problems.extend(problem);
     }
 }
 

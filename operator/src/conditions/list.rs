@@ -26,7 +26,9 @@ impl<'a> List<'a> {
 
     /// Takes over a previous condition unchanged, if there is one.
     pub fn keep(&mut self, type_: &str) {
-        self.conditions.extend(self.previous.iter().find(|condition| condition.type_ == type_).cloned());
+        if let Some(previous) = self.previous.iter().find(|condition| condition.type_ == type_) {
+            self.conditions.push(previous.clone());
+        }
     }
 
     /// Takes over a previous condition for which there is no evidence now. It stays false, but does not stay true.
@@ -44,16 +46,21 @@ impl<'a> List<'a> {
 
     /// Returns the reason and the message of a condition, if its status is `holds`.
     pub fn cause(&self, type_: &str, holds: bool) -> Option<Problem> {
-        let found = self.conditions.iter().find(|it| it.type_ == type_ && (it.status == "True") == holds)?;
+        let is_true = |condition: &Condition| condition.status == "True";
+        let found = self.conditions.iter().find(|condition| condition.type_ == type_ && is_true(condition) == holds)?;
         Some(Problem { reason: Reason::named(&found.reason)?, message: found.message.clone() })
     }
 
     fn set(&mut self, type_: &str, status: &str, reason: Reason, message: &str) {
         let status = status.to_owned();
-        let before = self.previous.iter().find(|condition| condition.type_ == type_ && condition.status == status);
+        let unchanged = self.previous.iter().find(|condition| condition.type_ == type_ && condition.status == status);
+        let last_transition_time = match unchanged {
+            Some(previous) => previous.last_transition_time.clone(),
+            None => self.now.clone(),
+        };
         let condition = Condition {
             type_: type_.to_owned(),
-            last_transition_time: before.map_or_else(|| self.now.clone(), |c| c.last_transition_time.clone()),
+            last_transition_time,
             message: message.to_owned(),
             observed_generation: self.generation,
             reason: reason.to_string(),

@@ -89,7 +89,9 @@ pub trait Report {
 
 impl<R: Report> Report for Option<R> {
     fn write(&self, draft: &mut Draft<'_>) {
-        self.iter().for_each(|report| report.write(draft));
+        if let Some(report) = self {
+            report.write(draft);
+        }
     }
 }
 
@@ -150,6 +152,7 @@ pub fn status(
         Decision::Act(Action::RecordGenesis { genesis, .. }) => Some(genesis),
         _ => service.recorded.as_ref(),
     };
+
     let ready = genesis.map_or(0, |genesis| observed.ready(genesis));
     let mut list = List::new(&previous.conditions, service.generation, now);
     let bootstrapping = is_bootstrapping(service, main, now);
@@ -158,11 +161,15 @@ pub fn status(
     {
         stopped(&mut list, service, wait);
     } else {
-        conditions(&mut list, service, observed, main, failure.filter(|_| maintenance.is_none()), ready, bootstrapping);
+        // During maintenance, `report_maintenance` reports the failure instead.
+        let main_failure = if maintenance.is_some() { None } else { failure };
+        conditions(&mut list, service, observed, main, main_failure, ready, bootstrapping);
     }
     if let Some(action) = maintenance {
         report_maintenance(&mut list, service, action, failure);
     }
+
+    // Maintenance is shown as the operation only if nothing else is under way.
     let under_way = if *main == Decision::Converged { decision } else { main };
     let mut status = Status::default();
     status.observed_generation = service.generation;
@@ -177,9 +184,14 @@ pub fn status(
     status.operation = operation::operation(service, observed, under_way, genesis.is_some() && !bootstrapping, now);
     status.volume_size = claims::granted(observed);
     status.storage_class_name = claims::class(observed);
+
     let mut draft = Draft { service, observed, decision, status, list, problems: vec![] };
-    reports.iter().for_each(|report| report.write(&mut draft));
-    draft.problems.extend(claims::other_class(service, observed));
+    for report in reports {
+        report.write(&mut draft);
+    }
+    if let Some(problem) = claims::other_class(service, observed) {
+        draft.problems.push(problem);
+    }
     problems::add(&mut draft);
     draft.status.conditions = draft.list.finish();
     draft.status
@@ -191,26 +203,37 @@ pub fn invalid(previous: &Status, generation: Option<i64>, invalid: &Invalid, no
     let text = invalid.to_string();
     list.push(READY, false, invalid.reason(), &text);
     // The replicas keep running, but they were not observed.
-    OBSERVED.iter().for_each(|type_| list.doubt(type_, invalid.reason(), "the operator does not observe the service"));
-    [REPLICA_FAULTY, SECURITY_WARNING].iter().for_each(|type_| list.keep(type_));
+    for type_ in OBSERVED {
+        list.doubt(type_, invalid.reason(), "the operator does not observe the service");
+    }
+    list.keep(REPLICA_FAULTY);
+    list.keep(SECURITY_WARNING);
     list.push(PROGRESSING, false, invalid.reason(), "waiting for the resource to be corrected");
     list.push(DEGRADED, true, invalid.reason(), &text);
     list.push(STALLED, true, invalid.reason(), &text);
     let mut status = previous.clone();
-    (status.observed_generation, status.conditions) = (generation, list.finish());
+    status.observed_generation = generation;
+    status.conditions = list.finish();
     status
 }
 
 /// Sets the conditions of a service that was stopped on purpose, which is not a problem.
 fn stopped(list: &mut List<'_>, service: &Service, wait: &Wait) {
-    let (reason, message) = (wait.reason(), wait.describe(service));
+    let reason = wait.reason();
+    let message = wait.describe(service);
     for type_ in [READY, AVAILABLE, FAULT_TOLERANT] {
         list.push(type_, false, reason, &message);
     }
     list.push(PROGRESSING, matches!(wait, Wait::Stopping(_)), reason, &message);
-    list.push(DEGRADED, wait.is_overdue(), if wait.is_overdue() { Reason::PodsStuck } else { reason }, &message);
+    if wait.is_overdue() {
+        list.push(DEGRADED, true, Reason::PodsStuck, &message);
+    } else {
+        list.push(DEGRADED, false, reason, &message);
+    }
 }
 
+/// Sets Ready, Available, FaultTolerant, Progressing and Degraded for a service that should be running. `ready` is the
+/// number of ready voters at all sites.
 fn conditions(
     list: &mut List<'_>,
     service: &Service,
@@ -220,62 +243,103 @@ fn conditions(
     ready: usize,
     bootstrapping: bool,
 ) {
-    let members = service.recorded.as_ref().map(|genesis| observed.members(genesis).configuration);
-    let (n, quorum) = members
-        .as_ref()
-        .map_or((service.replicas, service.quorum()), |members| (members.voters().len(), members.quorum()));
-    // A site is ready without the others, as long as they make a quorum together.
-    let complete = service.recorded.as_ref().is_some_and(|genesis| {
-        observed.own_members(service, genesis) == (service.replicas, 0)
-            && observed.ready_here(genesis) == service.replicas
-    });
-    let (reason, message) = match decision {
-        Decision::Act(action) => action.progress(service),
-        Decision::Wait(wait) => (wait.reason(), wait.describe(service)),
-        Decision::Refuse(refusal) => (refusal.reason(), refusal.describe(service)),
-        Decision::Converged => (Reason::Converged, "nothing to do".to_owned()),
+    let (voters, quorum) = match &service.recorded {
+        Some(genesis) => {
+            let configuration = observed.members(genesis).configuration;
+            (configuration.voters().len(), configuration.quorum())
+        }
+        None => (service.replicas, service.quorum()),
     };
-    let (reason, message) = match (failure, decision) {
-        (Some(failure), Decision::Act(_)) => (Reason::ActionFailed, failure.to_owned()),
-        _ => (reason, message),
+    let (reason, message) = match (decision, failure) {
+        (Decision::Act(_), Some(failure)) => (Reason::ActionFailed, failure.to_owned()),
+        (Decision::Act(action), None) => action.progress(service),
+        (Decision::Wait(wait), _) => (wait.reason(), wait.describe(service)),
+        (Decision::Refuse(refusal), _) => (refusal.reason(), refusal.describe(service)),
+        (Decision::Converged, _) => (Reason::Converged, "nothing to do".to_owned()),
     };
 
-    let refused = matches!(decision, Decision::Refuse(_));
-    // Applying objects may make the pods outdated, so the service is not Ready in the meantime.
-    let changing = matches!(
-        decision,
-        Decision::Act(Action::Adopt(_) | Action::Apply(_) | Action::CreateToken)
-            | Decision::Wait(Wait::FormerObject { .. })
-    );
-    let failed = reason == Reason::ActionFailed;
-    let serves = complete && service.replicas > 0 && ready >= quorum;
-    if serves && !changing && is_current(service, observed) && !refused && !failed {
-        let message = match n {
-            1 => "the replica is ready".to_owned(),
-            _ if ready == n => format!("all {n} replicas are ready"),
-            _ => format!("the replicas of this site are ready, and {ready} of all {n}"),
-        };
-        list.push(READY, true, Reason::AllReplicasReady, &message);
-    } else {
-        list.push(READY, false, reason, &message);
+    let summary = Summary { service, observed, decision, reason, message, voters, quorum, ready, bootstrapping };
+    summary.set_ready(list);
+    summary.set_available_and_fault_tolerant(list);
+    summary.set_progressing(list);
+    summary.set_degraded(list);
+}
+
+/// The inputs of the five conditions that every service has.
+struct Summary<'a> {
+    service: &'a Service,
+    observed: &'a Observed,
+    decision: &'a Decision,
+    /// The reason that describes the decision, or the failure of its action.
+    reason: Reason,
+    /// The message that goes with `reason`.
+    message: String,
+    /// The number of voters at all sites. Before bootstrap, it is the number in the spec.
+    voters: usize,
+    quorum: usize,
+    /// The number of ready voters at all sites.
+    ready: usize,
+    bootstrapping: bool,
+}
+
+impl Summary<'_> {
+    fn set_ready(&self, list: &mut List<'_>) {
+        let Summary { service, observed, decision, reason, voters, quorum, ready, .. } = *self;
+        // A site is ready without the others, as long as they make a quorum together.
+        let is_complete = service.recorded.as_ref().is_some_and(|genesis| {
+            let (own_voters, own_standbys) = observed.own_members(service, genesis);
+            own_voters == service.replicas && own_standbys == 0 && observed.ready_here(genesis) == service.replicas
+        });
+        let serves = is_complete && service.replicas > 0 && ready >= quorum;
+        // Applying objects may make the pods outdated, so the service is not Ready in the meantime.
+        let changes_objects = matches!(
+            decision,
+            Decision::Act(Action::Adopt(_) | Action::Apply(_) | Action::CreateToken)
+                | Decision::Wait(Wait::FormerObject { .. })
+        );
+        let is_refused = matches!(decision, Decision::Refuse(_));
+        let has_failed = reason == Reason::ActionFailed;
+
+        if serves && !changes_objects && is_current(service, observed) && !is_refused && !has_failed {
+            let message = if voters == 1 {
+                "the replica is ready".to_owned()
+            } else if ready == voters {
+                format!("all {voters} replicas are ready")
+            } else {
+                format!("the replicas of this site are ready, and {ready} of all {voters}")
+            };
+            list.push(READY, true, Reason::AllReplicasReady, &message);
+        } else {
+            list.push(READY, false, reason, &self.message);
+        }
     }
 
-    let counted = format!("{ready} of {n} replicas are ready");
-    let bootstrapped = service.recorded.is_some() && (!bootstrapping || ready >= quorum);
-    if bootstrapped {
-        let is_stalled = ready >= quorum && health::is_stalled(service, observed, ready - quorum);
+    /// Also withdraws Ready from a service that commits nothing, so it must follow [`Self::set_ready`].
+    fn set_available_and_fault_tolerant(&self, list: &mut List<'_>) {
+        let Summary { service, observed, voters, quorum, ready, bootstrapping, .. } = *self;
+        let has_quorum = ready >= quorum;
+        let awaits_first_quorum = bootstrapping && !has_quorum;
+        if service.recorded.is_none() || awaits_first_quorum {
+            list.push(AVAILABLE, false, Reason::NoGenesis, "the service is not bootstrapped yet");
+            list.push(FAULT_TOLERANT, false, Reason::NoGenesis, "the service is not bootstrapped yet");
+            return;
+        }
+
+        let counted = format!("{ready} of {voters} replicas are ready");
+        let is_stalled = has_quorum && health::is_stalled(service, observed, ready - quorum);
         if is_stalled {
             let message = format!("{counted}, but they commit no blocks");
             list.push(AVAILABLE, false, Reason::NoProgress, &message);
             if list.holds(READY) {
                 list.push(READY, false, Reason::NoProgress, &message);
             }
-        } else if ready >= quorum {
+        } else if has_quorum {
             list.push(AVAILABLE, true, Reason::QuorumReady, &format!("{counted}; {quorum} are enough"));
         } else {
             list.push(AVAILABLE, false, Reason::NoQuorum, &format!("{counted}; {quorum} are needed"));
         }
-        if n == 1 {
+
+        if voters == 1 {
             list.push(FAULT_TOLERANT, false, Reason::SingleReplica, "a single replica cannot tolerate a failure");
         } else if ready > quorum && !is_stalled {
             let spare = ready - quorum;
@@ -283,58 +347,71 @@ fn conditions(
         } else {
             list.push(FAULT_TOLERANT, false, Reason::NoSpareReplica, &format!("{counted}; none may fail"));
         }
-    } else {
-        list.push(AVAILABLE, false, Reason::NoGenesis, "the service is not bootstrapped yet");
-        list.push(FAULT_TOLERANT, false, Reason::NoGenesis, "the service is not bootstrapped yet");
     }
 
-    match decision {
-        Decision::Act(_) => list.push(PROGRESSING, true, reason, &message),
-        Decision::Wait(Wait::NotReady(_)) if !bootstrapping => {
-            list.push(PROGRESSING, false, reason, "nothing for the operator to do")
-        }
-        Decision::Refuse(_) | Decision::Wait(Wait::ReplacementRejected(..)) => {
-            list.push(PROGRESSING, false, reason, "waiting for an administrator")
-        }
-        Decision::Wait(_) => list.push(PROGRESSING, true, reason, &message),
-        Decision::Converged => list.push(PROGRESSING, false, reason, &message),
+    fn set_progressing(&self, list: &mut List<'_>) {
+        let (is_progressing, message) = match self.decision {
+            Decision::Wait(Wait::NotReady(_)) if !self.bootstrapping => (false, "nothing for the operator to do"),
+            Decision::Refuse(_) | Decision::Wait(Wait::ReplacementRejected(..)) => {
+                (false, "waiting for an administrator")
+            }
+            Decision::Act(_) | Decision::Wait(_) => (true, self.message.as_str()),
+            Decision::Converged => (false, self.message.as_str()),
+        };
+        list.push(PROGRESSING, is_progressing, self.reason, message);
     }
-    // A rollout is expected to wait for a restarting replica. It is degraded only once a pod is overdue.
-    let straggles = service.recorded.as_ref().is_some_and(|genesis| observed.straggler(genesis).is_some());
-    let is_held_up = straggles && matches!(decision, Decision::Wait(Wait::NoSpareVoter(..)));
-    let any_overdue = is_held_up || observed.pods.values().any(|pod| pod.overdue);
-    let stuck = observed.pods.values().any(|pod| pod.stuck.is_some() && pod.replica.is_none());
-    let divergence = diverged(service, observed, false);
-    match decision {
-        Decision::Refuse(_) | Decision::Wait(Wait::ReplacementRejected(..)) => {
-            list.push(DEGRADED, true, reason, &message)
+
+    /// Reports the most severe finding. If the service is not degraded, the condition may still carry a notice.
+    fn set_degraded(&self, list: &mut List<'_>) {
+        let Summary { service, observed, decision, .. } = *self;
+        if matches!(decision, Decision::Refuse(_) | Decision::Wait(Wait::ReplacementRejected(..))) {
+            list.push(DEGRADED, true, self.reason, &self.message);
+        } else if let Some(divergence) = diverged(service, observed, false) {
+            list.push(DEGRADED, true, Reason::StateDiverged, &divergence);
+        } else if let Some(reason) = self.lack_of_progress() {
+            list.push(DEGRADED, true, reason, &self.message);
+        } else if let Some(rebuilt) = diverged(service, observed, true) {
+            list.push(DEGRADED, false, Reason::StateRebuilt, &rebuilt);
+        } else if let Some(unmarked) = unmarked(service, observed) {
+            list.push(DEGRADED, false, Reason::VolumeClaimsUnmarked, &unmarked);
+        } else {
+            list.push(DEGRADED, false, Reason::AsExpected, "nothing is wrong");
         }
-        _ if divergence.is_some() => list.push(DEGRADED, true, Reason::StateDiverged, &divergence.unwrap_or_default()),
-        Decision::Wait(Wait::NotReady(_)) if !bootstrapping => list.push(DEGRADED, true, reason, &message),
-        Decision::Act(_) if failed => list.push(DEGRADED, true, reason, &message),
-        Decision::Wait(wait) if stuck || wait.is_overdue() => list.push(DEGRADED, true, Reason::PodsStuck, &message),
-        Decision::Wait(Wait::Rolling(_) | Wait::NoSpareVoter(..)) if any_overdue => {
-            list.push(DEGRADED, true, Reason::ReplicasNotReady, &message)
+    }
+
+    /// Returns the reason for Degraded if the action has failed, or if the wait is not part of normal operation.
+    fn lack_of_progress(&self) -> Option<Reason> {
+        let Summary { service, observed, reason, .. } = *self;
+        let wait = match self.decision {
+            Decision::Wait(wait) => wait,
+            Decision::Act(_) if reason == Reason::ActionFailed => return Some(reason),
+            Decision::Act(_) | Decision::Refuse(_) | Decision::Converged => return None,
+        };
+
+        let is_any_stuck = observed.pods.values().any(|pod| pod.stuck.is_some() && pod.replica.is_none());
+        let is_any_overdue = observed.pods.values().any(|pod| pod.overdue);
+        let has_straggler = service.recorded.as_ref().is_some_and(|genesis| observed.straggler(genesis).is_some());
+        match wait {
+            Wait::NotReady(_) if !self.bootstrapping => Some(reason),
+            _ if is_any_stuck || wait.is_overdue() => Some(Reason::PodsStuck),
+            // A rollout is expected to wait for a restarting replica. It is degraded only once a pod is overdue.
+            Wait::Rolling(_) if is_any_overdue => Some(Reason::ReplicasNotReady),
+            Wait::NoSpareVoter(..) if is_any_overdue || has_straggler => Some(Reason::ReplicasNotReady),
+            // During scaling, a pod that is not a voter may stay not ready for long without degrading the service.
+            Wait::Members(plan, ..) if is_any_overdue => {
+                let lacks_voter = plan.purpose == Purpose::Replace || self.ready < self.voters;
+                lacks_voter.then_some(Reason::ReplicasNotReady)
+            }
+            _ => None,
         }
-        // During scaling, a pod that is not a voter may stay not ready for long without degrading the service.
-        Decision::Wait(Wait::Members(plan, ..)) if any_overdue && (plan.purpose == Purpose::Replace || ready < n) => {
-            list.push(DEGRADED, true, Reason::ReplicasNotReady, &message)
-        }
-        Decision::Act(_) | Decision::Wait(_) | Decision::Converged => match diverged(service, observed, true) {
-            Some(rebuilt) => list.push(DEGRADED, false, Reason::StateRebuilt, &rebuilt),
-            None => match unmarked(service, observed) {
-                Some(unmarked) => list.push(DEGRADED, false, Reason::VolumeClaimsUnmarked, &unmarked),
-                None => list.push(DEGRADED, false, Reason::AsExpected, "nothing is wrong"),
-            },
-        },
     }
 }
 
 /// Adds a claim maintenance `action`, or its failure, to the conditions without replacing what they already report.
 fn report_maintenance(list: &mut List<'_>, service: &Service, action: &Action, failure: Option<&str>) {
-    let (reason, message) = match (failure, action.progress(service)) {
-        (Some(failure), _) => (Reason::ActionFailed, failure.to_owned()),
-        (None, progress) => progress,
+    let (reason, message) = match failure {
+        Some(failure) => (Reason::ActionFailed, failure.to_owned()),
+        None => action.progress(service),
     };
     if !list.holds(PROGRESSING) {
         list.push(PROGRESSING, true, reason, &message);
@@ -351,12 +428,15 @@ fn report_maintenance(list: &mut List<'_>, service: &Service, action: &Action, f
 
 /// Returns true while the bootstrap is in progress and has not exceeded [`BOOTSTRAP_SECONDS`].
 fn is_bootstrapping(service: &Service, decision: &Decision, now: &Time) -> bool {
-    let bootstraps = service.status.operation.as_ref().is_some_and(|it| it.kind == OperationKind::Bootstrap);
-    let since = service.status.condition(PROGRESSING).map(|condition| &condition.last_transition_time);
-    let recent = since.is_none_or(|since| now.0.as_second() - since.0.as_second() <= BOOTSTRAP_SECONDS);
-    bootstraps && recent && matches!(decision, Decision::Act(_) | Decision::Wait(_))
+    let previous = &service.status;
+    let was_bootstrapping =
+        previous.operation.as_ref().is_some_and(|operation| operation.kind == OperationKind::Bootstrap);
+    let since = previous.condition(PROGRESSING).map(|condition| &condition.last_transition_time);
+    let is_recent = since.is_none_or(|since| now.0.as_second() - since.0.as_second() <= BOOTSTRAP_SECONDS);
+    was_bootstrapping && is_recent && matches!(decision, Decision::Act(_) | Decision::Wait(_))
 }
 
+/// Returns `status.members`. While the replicas report no membership, the previous list stays.
 fn members(service: &Service, observed: &Observed, genesis: &Genesis) -> Vec<Member> {
     let known = observed.members_are_known(genesis);
     if !known && !service.status.members.is_empty() {
@@ -367,9 +447,9 @@ fn members(service: &Service, observed: &Observed, genesis: &Genesis) -> Vec<Mem
         .members()
         .map(|(slot, id)| {
             // A member that does not respond keeps its last known pod.
-            let (replica_id, pod) = (id.to_string(), observed.last_pod_name(service, id));
+            let pod = observed.last_pod_name(service, id);
             let standby = configuration.voter(slot).is_none();
-            Member { pod, slot: i64::from(slot.get()), replica_id, standby }
+            Member { pod, slot: i64::from(slot.get()), replica_id: id.to_string(), standby }
         })
         .collect()
 }

@@ -55,35 +55,39 @@ fn is_unfinished(service: &Service, observed: &Observed, operation: &Operation) 
         return true;
     };
     let configuration = observed.members(genesis).configuration;
-    let asked_for = observed.own_members(service, genesis) == (service.replicas, 0);
-    let target = |member| Some(name(member)) == operation.target;
-    let leaves = observed.pods.keys().any(|ordinal| *ordinal >= service.replicas);
+    let (own_voters, own_standbys) = observed.own_members(service, genesis);
+    let differs_from_spec = own_voters != service.replicas || own_standbys > 0;
+    let is_target = |member| Some(member_name(member)) == operation.target;
+    let has_surplus_pods = observed.pods.keys().any(|ordinal| *ordinal >= service.replicas);
     match operation.kind {
-        OperationKind::ReplaceMember => !asked_for || configuration.members().any(target),
-        OperationKind::ScaleDown => !asked_for || leaves,
+        OperationKind::ReplaceMember => differs_from_spec || configuration.members().any(is_target),
+        OperationKind::ScaleDown => differs_from_spec || has_surplus_pods,
         OperationKind::ScaleUp
         | OperationKind::Bootstrap
         | OperationKind::Roll
         | OperationKind::GrowVolumes
-        | OperationKind::Recover => !asked_for,
+        | OperationKind::Recover => differs_from_spec,
     }
 }
 
 /// Merges `next` with the previous operation if it continues that one, and otherwise starts a new operation.
 fn resumed(before: Option<&Operation>, next: Operation, now: &Time) -> Operation {
     // Each replaced member is a separate operation. Scaling and rollouts continue from one target to the next.
-    let same = |before: &&Operation| {
-        let one = next.target.is_none() || before.target.is_none() || before.target == next.target;
-        before.kind == next.kind && (next.kind != OperationKind::ReplaceMember || one)
+    let is_continued = |before: &&Operation| {
+        let may_be_same_target = next.target.is_none() || before.target.is_none() || before.target == next.target;
+        before.kind == next.kind && (next.kind != OperationKind::ReplaceMember || may_be_same_target)
     };
-    let Some(before) = before.filter(same).cloned() else {
+    let Some(before) = before.filter(is_continued).cloned() else {
         return Operation { since: Some(now.clone()), ..next };
     };
-    let same_newcomer = next.newcomer.is_none() || next.newcomer == before.newcomer;
+
+    // The recorded pod is that of the recorded newcomer, and must not be attributed to another.
+    let is_same_newcomer = next.newcomer.is_none() || next.newcomer == before.newcomer;
+    let previous_pod = if is_same_newcomer { before.pod } else { None };
     Operation {
         since: before.since.or_else(|| Some(now.clone())),
         target: next.target.or(before.target),
-        pod: next.pod.or(before.pod.filter(|_| same_newcomer)),
+        pod: next.pod.or(previous_pod),
         newcomer: next.newcomer.or(before.newcomer),
         kind: next.kind,
         step: next.step,
@@ -93,16 +97,16 @@ fn resumed(before: Option<&Operation>, next: Operation, now: &Time) -> Operation
 
 /// Returns the operation as far as it follows from the decision alone.
 fn part_of(service: &Service, decision: &Decision, bootstrapped: bool) -> Option<Operation> {
-    let of = |kind, target, waiting_for| {
+    let targeted = |kind, target, waiting_for| {
         Some(Operation { kind, target, newcomer: None, pod: None, step: None, since: None, waiting_for })
     };
-    let plain = |kind, waiting_for| of(kind, None, waiting_for);
+    let untargeted = |kind, waiting_for| targeted(kind, None, waiting_for);
     match decision {
         Decision::Act(Action::HandOver { leader: ordinal, plan: None, .. } | Action::ReplacePod { ordinal, .. })
             if bootstrapped =>
         {
             let target = Some(service.pod_name(*ordinal));
-            of(OperationKind::Roll, target, None)
+            targeted(OperationKind::Roll, target, None)
         }
         Decision::Act(
             Action::HandOver { plan: Some(plan), .. } | Action::ChangeMembers { plan, .. } | Action::Join { plan, .. },
@@ -111,17 +115,17 @@ fn part_of(service: &Service, decision: &Decision, bootstrapped: bool) -> Option
             Some(member_change(service, plan, Some(blocker.describe(service, pods))))
         }
         Decision::Act(Action::ReplaceVolume { ordinal, .. }) if bootstrapped => {
-            of(OperationKind::ReplaceMember, Some(service.pod_name(*ordinal)), None)
+            targeted(OperationKind::ReplaceMember, Some(service.pod_name(*ordinal)), None)
         }
-        Decision::Act(Action::DeleteClaims { .. }) => plain(OperationKind::ScaleDown, None),
-        Decision::Act(Action::GrowVolumes { .. }) => plain(OperationKind::GrowVolumes, None),
+        Decision::Act(Action::DeleteClaims { .. }) => untargeted(OperationKind::ScaleDown, None),
+        Decision::Act(Action::GrowVolumes { .. }) => untargeted(OperationKind::GrowVolumes, None),
         Decision::Act(Action::RecordGenesis { .. } | Action::SendGenesis { .. } | Action::MarkVolumes { .. }) => {
-            plain(OperationKind::Bootstrap, None)
+            untargeted(OperationKind::Bootstrap, None)
         }
-        Decision::Act(_) if !bootstrapped => plain(OperationKind::Bootstrap, None),
+        Decision::Act(_) if !bootstrapped => untargeted(OperationKind::Bootstrap, None),
         Decision::Act(_) => None,
         Decision::Wait(wait) => {
-            let kind_of = match wait {
+            let operation_kind = match wait {
                 Wait::Stopping(_) | Wait::Stopped | Wait::Left => return None,
                 _ if !bootstrapped => OperationKind::Bootstrap,
                 Wait::Rolling(_)
@@ -135,9 +139,11 @@ fn part_of(service: &Service, decision: &Decision, bootstrapped: bool) -> Option
                 | Wait::Turn(_)
                 | Wait::RolloutLimit => OperationKind::Roll,
                 Wait::Members(plan, ..) => kind(plan),
-                Wait::Sites(_) => match service.status.operation.as_ref().filter(|it| changes_members(it)) {
-                    _ if service.is_leaving() => OperationKind::ScaleDown,
-                    before => before.map_or(OperationKind::ScaleUp, |before| before.kind),
+                Wait::Sites(_) if service.is_leaving() => OperationKind::ScaleDown,
+                // This wait does not tell which change it holds up, so the one in the status continues.
+                Wait::Sites(_) => match &service.status.operation {
+                    Some(before) if changes_members(before) => before.kind,
+                    Some(_) | None => OperationKind::ScaleUp,
                 },
                 Wait::NewPods(..) => OperationKind::ScaleUp,
                 Wait::SurplusPods(_) | Wait::SurplusClaims(_) => OperationKind::ScaleDown,
@@ -146,7 +152,7 @@ fn part_of(service: &Service, decision: &Decision, bootstrapped: bool) -> Option
                     OperationKind::Recover
                 }
             };
-            plain(kind_of, Some(wait.describe(service)))
+            untargeted(operation_kind, Some(wait.describe(service)))
         }
         Decision::Refuse(_) | Decision::Converged => None,
     }
@@ -161,7 +167,7 @@ fn kind(plan: &MemberChange) -> OperationKind {
 }
 
 /// Formats a member for the `target` field.
-fn name((slot, id): (Slot, ReplicaId)) -> String {
+fn member_name((slot, id): (Slot, ReplicaId)) -> String {
     format!("{slot} {id}")
 }
 
@@ -170,7 +176,7 @@ fn member_change(service: &Service, plan: &MemberChange, waiting_for: Option<Str
     Operation {
         since: None,
         kind: kind(plan),
-        target: target.map(name),
+        target: target.map(member_name),
         newcomer: newcomer.map(|(id, _)| id.to_string()),
         pod: newcomer.and_then(|(_, ordinal)| ordinal).map(|ordinal| service.pod_name(ordinal)),
         step: Some(match step {

@@ -28,6 +28,7 @@ fn is_unmet(problem: &Problem) -> bool {
 /// Adds the reported problems, and those of the running replicas.
 pub fn add(draft: &mut Draft<'_>) {
     let Draft { list, problems, .. } = draft;
+    // Problems with the spec come first. The sort is stable, so the order of the reports decides the rest.
     problems.sort_by_key(|problem| !is_unmet(problem));
     // `kubectl get` and `kubectl lockstep list` show only the message of Ready.
     match problems.first() {
@@ -40,21 +41,28 @@ pub fn add(draft: &mut Draft<'_>) {
 
     let Draft { service, observed, status, list, .. } = draft;
     degrade(list, &warnings(service, observed));
-    let (is_degraded, is_rebuilt) = (list.holds(DEGRADED), list.has_reason(DEGRADED, Reason::StateRebuilt));
-    if let Some(message) = corruption(service, observed).filter(|_| !is_degraded && !is_rebuilt) {
+    let is_degraded = list.holds(DEGRADED);
+    let is_rebuilt = list.has_reason(DEGRADED, Reason::StateRebuilt);
+    if !is_degraded
+        && !is_rebuilt
+        && let Some(message) = corruption(service, observed)
+    {
         list.push(DEGRADED, false, Reason::CorruptionRepaired, &message);
     }
     status.unprovisioned =
         is_degraded && status.genesis.is_none() && observed.claims.values().all(|claim| claim.vacant.is_some());
 }
 
+/// Makes the service degraded by each of the `problems`. The first cause stays, and later ones are appended to it.
 fn degrade(list: &mut List<'_>, problems: &[Problem]) {
     // A reason without a remedy is a wait.
     for Problem { reason, message } in problems.iter().filter(|problem| problem.reason.remedy().is_some()) {
         if list.holds(DEGRADED) {
-            let is_symptom =
-                [Reason::PodsStuck, Reason::ReplicasNotReady].iter().any(|it| list.has_reason(DEGRADED, *it));
-            list.amend(DEGRADED, (is_symptom && *reason == Reason::PodsRejected).then_some(*reason), message);
+            // Pods that are stuck or not ready are only a symptom if their creation is rejected.
+            let shows_symptom =
+                list.has_reason(DEGRADED, Reason::PodsStuck) || list.has_reason(DEGRADED, Reason::ReplicasNotReady);
+            let better_reason = if shows_symptom && *reason == Reason::PodsRejected { Some(*reason) } else { None };
+            list.amend(DEGRADED, better_reason, message);
         } else {
             list.push(DEGRADED, true, *reason, message);
         }

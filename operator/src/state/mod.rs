@@ -84,23 +84,30 @@ impl ServiceState {
 
     /// Records that an action completed.
     pub fn action_completed(&mut self) {
-        (self.blocked_eviction, self.rejection) = (None, None);
+        self.blocked_eviction = None;
+        self.rejection = None;
     }
 
     /// Records that a disruption budget blocked the eviction of the pod with this UID.
     pub fn eviction_blocked(&mut self, pod: String) {
-        (self.blocked_eviction, self.rejection) = (Some(pod), None);
+        self.blocked_eviction = Some(pod);
+        self.rejection = None;
     }
 
     /// Records that the API server would reject the replacement of the pod with this UID.
     pub fn replacement_rejected(&mut self, pod: String, message: String) {
-        (self.blocked_eviction, self.rejection) = (None, Some((pod, message)));
+        self.blocked_eviction = None;
+        self.rejection = Some((pod, message));
     }
 
     /// Records whether a pod is `missing`, and returns for how long one has been.
     pub fn record_missing(&mut self, missing: bool, now: Instant) -> Duration {
-        self.missing_since = missing.then(|| self.missing_since.unwrap_or(now));
-        self.missing_since.map_or(Duration::ZERO, |since| now.duration_since(since))
+        if !missing {
+            self.missing_since = None;
+            return Duration::ZERO;
+        }
+        let since = *self.missing_since.get_or_insert(now);
+        now.duration_since(since)
     }
 
     /// Returns true if the StatefulSet controller may be prompted again, and records that it is.
@@ -114,8 +121,10 @@ impl ServiceState {
 
     /// Returns how long the service has been waiting for this reason.
     pub fn waited(&self, reason: Reason, now: Instant) -> Duration {
-        let current = self.wait.filter(|(current, _)| *current == reason);
-        current.map_or(Duration::ZERO, |(_, since)| now.duration_since(since))
+        match self.wait {
+            Some((current, since)) if current == reason => now.duration_since(since),
+            Some(_) | None => Duration::ZERO,
+        }
     }
 
     /// Records the error of an action, for the next status to report.
@@ -125,7 +134,8 @@ impl ServiceState {
 
     /// Records that a reconcile succeeded.
     pub fn reconcile_succeeded(&mut self) {
-        (self.last_error, self.failures) = (None, 0);
+        self.last_error = None;
+        self.failures = 0;
     }
 
     /// Returns the number of consecutive failed reconciles.
@@ -141,7 +151,10 @@ impl ServiceState {
 
     /// Records the reason of the current wait, and returns how long the service has been waiting for that same reason.
     pub fn record_wait(&mut self, reason: Option<Reason>, now: Instant) -> Duration {
-        let since = self.wait.filter(|(previous, _)| Some(*previous) == reason).map_or(now, |(_, since)| since);
+        let since = match self.wait {
+            Some((previous, since)) if Some(previous) == reason => since,
+            Some(_) | None => now,
+        };
         self.wait = reason.map(|reason| (reason, since));
         now.duration_since(since)
     }

@@ -79,7 +79,10 @@ fn disk(service: &Service, observed: &Observed) -> Option<String> {
 fn quota(service: &Service, observed: &Observed) -> Option<String> {
     let usage = match &observed.byzantine {
         Some(facts) => facts.usage,
-        None => reports(service, observed).max_by_key(|(_, report)| report.status.applied)?.1.usage,
+        None => {
+            let (_, most_advanced) = reports(service, observed).max_by_key(|(_, report)| report.status.applied)?;
+            most_advanced.usage
+        }
     };
     let usage = usage.filter(Usage::is_nearly_full)?;
     let raise = match usage.quota_automatic {
@@ -120,7 +123,9 @@ fn connections(service: &Service, observed: &Observed) -> Option<String> {
 }
 
 fn snapshots(service: &Service, observed: &Observed) -> Option<String> {
-    let pods = pods_where(service, observed, |it| it.status.snapshots.trouble.is_some() && !is_disk_low(it))?;
+    // `disk` reports a disk that is nearly full, which is then the likely cause.
+    let is_failing = |report: &StatusReport| report.status.snapshots.trouble.is_some() && !is_disk_low(report);
+    let pods = pods_where(service, observed, is_failing)?;
     Some(format!(
         "{pods} cannot write or fetch snapshots, so its log is not compacted; kubectl lockstep why shows the error; if \
          the disk is full, raise spec.storage.size"
@@ -136,7 +141,8 @@ fn warns_of(report: &StatusReport, kind: WarningKind) -> bool {
     report.warnings.iter().any(|warning| warning.kind == kind && warning.needs_action())
 }
 
-/// The replicas' own messages have figures that change, so they are not quoted.
+/// Describes the replicas' warnings that need action. Their own messages have figures that change, so they are not
+/// quoted.
 fn limits(service: &Service, observed: &Observed) -> Option<String> {
     let describe = |kind: &WarningKind| {
         let pods = pods_where(service, observed, |report| warns_of(report, *kind))?;
@@ -149,14 +155,23 @@ fn limits(service: &Service, observed: &Observed) -> Option<String> {
 /// Returns true if the ready voters commit nothing. `spare` is the number of them that the quorum can do without.
 pub fn is_stalled(service: &Service, observed: &Observed, spare: usize) -> bool {
     let Some(genesis) = &service.recorded else { return false };
-    let ready_with = |kinds: &[WarningKind]| -> Vec<usize> {
-        let found = reports(service, observed).filter(|(_, report)| kinds.iter().any(|kind| warns_of(report, *kind)));
-        found.map(|(at, _)| at).filter(|at| observed.is_ready(*at, genesis)).collect()
+    let ready_voters_with = |kinds: &[WarningKind]| -> Vec<usize> {
+        reports(service, observed)
+            .filter(|(_, report)| kinds.iter().any(|kind| warns_of(report, *kind)))
+            .map(|(ordinal, _)| ordinal)
+            .filter(|ordinal| observed.is_ready(*ordinal, genesis))
+            .collect()
     };
-    // A Byzantine leader may lie.
-    let leader = observed.leader(genesis).filter(|_| observed.byzantine.is_none());
-    ready_with(&[WarningKind::Progress, WarningKind::DiskStalled]).len() > spare
-        || leader.is_some_and(|leader| ready_with(&[WarningKind::Progress]).contains(&leader))
+    if ready_voters_with(&[WarningKind::Progress, WarningKind::DiskStalled]).len() > spare {
+        return true;
+    }
+
+    // The leader's word is enough, except that a Byzantine leader may lie.
+    if observed.byzantine.is_some() {
+        return false;
+    }
+    let Some(leader) = observed.leader(genesis) else { return false };
+    ready_voters_with(&[WarningKind::Progress]).contains(&leader)
 }
 
 fn lookalikes(observed: &Observed) -> Option<String> {
