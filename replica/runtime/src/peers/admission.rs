@@ -77,21 +77,23 @@ impl Admission {
     /// Admits a member's incoming stream, and records the address that it advertises.
     pub(super) fn admit_stream(&self, slot: Slot, seat: &Arc<Seat>, hello: &v1::PeerHello) -> Result<(), HelloError> {
         match self {
-            Admission::Crash { advertised } => _ = lock(advertised).insert(hello.peer_address.clone(), slot),
+            Admission::Crash { advertised } => {
+                lock(advertised).insert(hello.peer_address.clone(), slot);
+            }
             Admission::Byzantine(peers) => peers.admit_stream(slot, seat, hello)?,
         }
         Ok(())
     }
 
-    /// Records an address that a member has advertised to `teller`, and returns whether to dial it. What a member has
+    /// Records an address that a member has advertised to `relayer`, and returns whether to dial it. What a member has
     /// told this replica itself takes precedence.
-    pub(super) fn admit_hearsay(&self, teller: Slot, slot: Slot, address: &str) -> bool {
+    pub(super) fn admit_relayed_address(&self, relayer: Slot, slot: Slot, address: &str) -> bool {
         match self {
             Admission::Crash { advertised } => {
                 lock(advertised).entry(address.to_owned()).or_insert(slot);
                 true
             }
-            Admission::Byzantine(peers) => peers.admit_hearsay(teller, slot, address),
+            Admission::Byzantine(peers) => peers.admit_relayed_address(relayer, slot, address),
         }
     }
 
@@ -126,8 +128,9 @@ impl Admission {
         match self {
             Admission::Crash { .. } => core.peers(from, messages, bytes).await,
             Admission::Byzantine(peers) => {
-                let turn = peers.turn(from).await;
-                core.verified(from, peers.verify(from, messages).await, bytes, turn).await
+                let permit = peers.batch_permit(from).await;
+                let events = peers.verify(from, messages).await;
+                core.verified(from, events, bytes, permit).await
             }
         }
     }

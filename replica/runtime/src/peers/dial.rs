@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 use crate::core::{Control, PeerProcess};
 use crate::peers::dns::{self, Listed};
 use crate::peers::hello_limit::HELLO_BYTES_MAX;
-use crate::peers::outbox::Drain;
+use crate::peers::send_queue::Drain;
 use crate::peers::serve::Receiver;
 use crate::peers::{HelloError, Peers, Remote, convert, epochs, express, hints};
 use crate::process::Process;
@@ -47,7 +47,9 @@ const ERROR_CHARS_MAX: usize = 1024;
 /// Maintains streams to all addresses that the names in `--peers` resolve to, until the process stops.
 pub(crate) fn dial_all(process: &Arc<Process>, peers: &Arc<Peers>) {
     for name in &process.args.peers {
-        let (process, peers, name) = (Arc::clone(process), Arc::clone(peers), name.clone());
+        let process = Arc::clone(process);
+        let peers = Arc::clone(peers);
+        let name = name.clone();
         tokio::spawn(async move {
             let pause = || dns::pause(peers.all_connected());
             let dial = |address, listed| dial(&process, &peers, address, Source::Name(address, listed));
@@ -83,20 +85,20 @@ enum Source {
 
 impl Source {
     /// Returns whether the address may still belong to a member.
-    fn is_current(&self, peers: &Peers, at: &str) -> bool {
+    fn is_current(&self, peers: &Peers, address: &str) -> bool {
         match self {
-            Source::Name(address, listed) => listed.borrow().contains(address),
-            Source::Advertised => !peers.advertisers_of(at).is_empty(),
+            Source::Name(resolved, listed) => listed.borrow().contains(resolved),
+            Source::Advertised => !peers.advertisers_of(address).is_empty(),
             Source::Hint { until } => Instant::now() < *until,
         }
     }
 
     /// Returns whether the address's replica is already connected through another address.
-    fn is_duplicate(&self, peers: &Peers, at: &str) -> bool {
+    fn is_duplicate(&self, peers: &Peers, address: &str) -> bool {
         match self {
             // Only a Hello can tell which replica has the address now.
             Source::Name(..) | Source::Hint { .. } => false,
-            Source::Advertised => peers.advertisers_of(at).into_iter().all(|slot| peers.is_connected(slot)),
+            Source::Advertised => peers.advertisers_of(address).into_iter().all(|slot| peers.is_connected(slot)),
         }
     }
 }
@@ -107,7 +109,8 @@ fn dial(process: &Arc<Process>, peers: &Arc<Peers>, address: impl ToString, sour
     if !peers.claim_address(&address) {
         return;
     }
-    let (process, peers) = (Arc::clone(process), Arc::clone(peers));
+    let process = Arc::clone(process);
+    let peers = Arc::clone(peers);
     tokio::spawn(async move {
         tokio::select! {
             () = maintain(&process, &peers, &address, source) => {}
@@ -128,11 +131,12 @@ enum StreamEnd {
     Duplicate(Slot),
 }
 
-/// Connects to an address repeatedly, for as long as it may belong to another member.
+/// Connects to an address repeatedly, for as long as it may belong to another member. The caller has claimed the
+/// address.
 async fn maintain(process: &Arc<Process>, peers: &Peers, address: &str, mut source: Source) {
     let mut pause = BACKOFF_MIN;
     let mut last_error = String::new();
-    let mut accused_before = false;
+    let mut was_rollback_reported = false;
     let is_trusted = peers.admission.trusts_peers();
     while !peers.has_lost_key() {
         if !source.is_current(peers, address) {
@@ -143,22 +147,31 @@ async fn maintain(process: &Arc<Process>, peers: &Peers, address: &str, mut sour
                 return;
             }
         }
-        // Use only one address per replica, because two streams would compete for its outbox.
+        // Use only one address per replica, because two streams would compete for its send queue.
         if source.is_duplicate(peers, address) {
             sleep(BACKOFF_MAX).await;
             continue;
         }
-        let dialled = Instant::now();
+
+        let dialled_at = Instant::now();
         let ended = stream(process, peers, address).await;
+
         // `DataLoss` means that the peer detected a rollback of this replica. Retiring is irreversible, and one flipped
         // bit can turn another code into this one, so require it twice in a row. A Byzantine peer may be lying.
-        let accused = is_trusted && matches!(&ended, StreamEnd::Failed(status) if status.code() == Code::DataLoss);
-        let confirmed = accused_before && accused;
-        accused_before = accused;
-        // A faulty member could keep any number of hints alive by closing each stream.
-        if let (Source::Hint { until }, StreamEnd::Lost(_), true) = (&mut source, &ended, is_trusted) {
+        let is_data_loss = matches!(&ended, StreamEnd::Failed(status) if status.code() == Code::DataLoss);
+        let is_rollback_reported = is_trusted && is_data_loss;
+        let is_rollback_confirmed = was_rollback_reported && is_rollback_reported;
+        was_rollback_reported = is_rollback_reported;
+
+        // A hint that has led to a member gets a new lifetime, but only in the crash model. A faulty member could keep
+        // any number of hints alive by closing each stream.
+        if is_trusted
+            && matches!(ended, StreamEnd::Lost(_))
+            && let Source::Hint { until } = &mut source
+        {
             *until = Instant::now() + HINT_LIFETIME;
         }
+
         match ended {
             // A DNS cache may still resolve a member's name to the IP address that this replica has taken over.
             StreamEnd::Myself if matches!(source, Source::Advertised) => {}
@@ -166,7 +179,10 @@ async fn maintain(process: &Arc<Process>, peers: &Peers, address: &str, mut sour
             StreamEnd::Myself if !is_trusted => sleep(DUPLICATE_PAUSE).await,
             // The address stays claimed, so it is never dialled again.
             StreamEnd::Myself => return,
-            StreamEnd::Duplicate(_) if matches!(source, Source::Hint { .. }) => return peers.release_address(address),
+            StreamEnd::Duplicate(_) if matches!(source, Source::Hint { .. }) => {
+                peers.release_address(address);
+                return;
+            }
             StreamEnd::Duplicate(slot) => {
                 // Retry after a while, because the address may have moved to another replica.
                 let _ = timeout(DUPLICATE_PAUSE, peers.until_disconnected(slot)).await;
@@ -175,18 +191,20 @@ async fn maintain(process: &Arc<Process>, peers: &Peers, address: &str, mut sour
             StreamEnd::Lost(status) => {
                 tracing::info!(%address, error = %describe(&status), "peer stream lost");
                 last_error.clear();
-                if dialled.elapsed() >= STABLE_AFTER {
+                if dialled_at.elapsed() >= STABLE_AFTER {
                     pause = BACKOFF_MIN;
                     continue;
                 }
             }
             StreamEnd::Failed(status) => {
                 let text = describe(&status);
-                if confirmed {
+                if is_rollback_confirmed {
                     process.retire(text);
                     return;
                 }
-                if let Some(running) = process.running().filter(|_| peers.is_dismissal(&status)) {
+                if let Some(running) = process.running()
+                    && peers.is_dismissal(&status)
+                {
                     // The core loop may have stopped already.
                     let _ = running.core.control.send(Control::Dismissed);
                 }
@@ -217,13 +235,15 @@ async fn stream(process: &Arc<Process>, peers: &Peers, address: &str) -> StreamE
         Err(status) => return StreamEnd::Failed(status),
     };
     let Remote::Member(peer @ PeerProcess { slot, report, .. }) = opened.remote else { return StreamEnd::Myself };
-    let outbox = peers.outbox(slot);
-    let Some(drain) = outbox.connect(report.boot) else { return StreamEnd::Duplicate(slot) };
+    let send_queue = peers.send_queue(slot);
+    let Some(drain) = send_queue.connect(report.boot) else { return StreamEnd::Duplicate(slot) };
     tracing::info!(peer = %slot, %address, "peer stream established");
     peers.record_reached(slot, address);
     opened.claim_express_lane();
+
     let receiver = Receiver::new(peer, process.running().expect("a stream is open"));
     loop {
+        // Use the stream until it ends, or until one with the current certificates is ready to replace it.
         let renewed = async {
             Lease::reached(opened.lease.as_ref(), LeaseState::Outdated).await;
             reopen(process, peers, address, peer).await
@@ -233,12 +253,13 @@ async fn stream(process: &Arc<Process>, peers: &Peers, address: &str) -> StreamE
             status = express::receive(&receiver, &mut opened.hellos) => return StreamEnd::Lost(status),
             next = renewed => next,
         };
-        let Opened { frames, mut hellos, .. } = std::mem::replace(&mut opened, next);
+
+        let Opened { frames: old_frames, hellos: mut old_hellos, .. } = std::mem::replace(&mut opened, next);
         // The peer ends the old stream after its last frame. Waiting for that keeps the messages in order.
-        drop(frames);
+        drop(old_frames);
         opened.claim_express_lane();
         tokio::select! {
-            _ = timeout(SWITCH_TIMEOUT, express::receive(&receiver, &mut hellos)) => {}
+            _ = timeout(SWITCH_TIMEOUT, express::receive(&receiver, &mut old_hellos)) => {}
             status = express::receive(&receiver, &mut opened.hellos) => return StreamEnd::Lost(status),
         }
         tracing::info!(peer = %slot, %address, "peer stream moved to the current certificates");
@@ -265,7 +286,9 @@ type Hellos = tonic::Streaming<v1::PeerHello>;
 struct Opened {
     remote: Remote,
     frames: Frames,
+    /// The responses after the peer's Hello, which carry its express messages.
     hellos: Hellos,
+    /// Tells when the connection's certificates are outdated.
     lease: Option<Lease>,
 }
 
@@ -300,18 +323,17 @@ pub(super) async fn connect(
     Ok((client, link))
 }
 
+/// Connects to an address, exchanges the Hellos, and checks that of the peer.
 async fn open(process: &Arc<Process>, peers: &Peers, address: &str) -> Result<Opened, Status> {
     let running = process.running().ok_or_else(|| Status::unavailable("this replica is starting"))?;
     let (mut client, Link { key, lease }) = connect(process, address).await?;
     epochs::sync(running, &mut client).await?;
+
     let (frames, stream) = mpsc::channel(1);
     let direct_address = hints::direct_address(&process.args, address).map(|own| own.to_string()).unwrap_or_default();
-    frames
-        .try_send(v1::PeerFrame {
-            hello: Some(v1::PeerHello { direct_address, ..peers.hello() }),
-            messages: Vec::new(),
-        })
-        .expect("a new channel has capacity");
+    let own_hello = v1::PeerHello { direct_address, ..peers.hello() };
+    let first_frame = v1::PeerFrame { hello: Some(own_hello), messages: Vec::new() };
+    frames.try_send(first_frame).expect("a new channel has capacity");
     let late = |_| Status::deadline_exceeded("timed out waiting for the peer's Hello");
     let exchange = async {
         let mut hellos = client.exchange(ReceiverStream::new(stream)).await?.into_inner();
@@ -322,23 +344,26 @@ async fn open(process: &Arc<Process>, peers: &Peers, address: &str) -> Result<Op
         Ok::<_, Status>((hello, hellos))
     };
     let (hello, hellos) = timeout(HELLO_TIMEOUT, exchange).await.map_err(late)??;
+
     let remote = match peers.admit(&hello, key, &running.core).await {
         // The peer was rolled back, so this must not become `DataLoss` and retire this replica. The peer learns of it
         // when it connects.
         Err(error @ HelloError::RolledBack { .. }) => return Err(Status::failed_precondition(error.to_string())),
         admitted => admitted?,
     };
-    if let Remote::Member(teller) = remote {
-        hints::meet_members(process, &running.peers, teller.slot, &hello.member_addresses);
+    if let Remote::Member(peer) = remote {
+        hints::dial_listed_members(process, &running.peers, peer.slot, &hello.member_addresses);
     }
     Ok(Opened { remote, frames, hellos, lease })
 }
 
-/// Moves messages from the outbox to the stream until the stream ends or the peer fails its check. Returns the reason.
-/// This function is cancel safe.
+/// Moves messages from the send queue to the stream until the stream ends or the peer fails its check. Returns the
+/// reason. This function is cancel safe.
 async fn pump(drain: &Drain<'_>, frames: &Frames, peers: &Peers, peer: &PeerProcess) -> Status {
     loop {
-        let (room, messages) = (frames.reserve().await, drain.next().await);
+        // Reserve the room first. A cancellation during that wait would lose messages that were already taken.
+        let room = frames.reserve().await;
+        let messages = drain.next().await;
         let Some(messages) = messages else { return Status::aborted("replaced by a newer stream to the same replica") };
         if let Err(error) = peers.check_peer(peer) {
             return error.into();

@@ -28,16 +28,22 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Exchanges changes with a peer until neither side learns anything. It does nothing in the crash model.
 pub(super) async fn sync(running: &Running, client: &mut PeerClient<Channel>) -> Result<(), Status> {
     let Some(byzantine) = running.peers.byzantine() else { return Ok(()) };
+    // The highest epoch that the peer has claimed. The first call precedes any claim, and so carries no changes.
     let mut theirs: Option<Epoch> = None;
     loop {
-        let call = client.sync_epochs(page(running.shared.genesis.service, &byzantine.history(), theirs));
+        let request = page(running.shared.genesis.service, &byzantine.history(), theirs);
+        let call = client.sync_epochs(request);
         let late = |_| Status::deadline_exceeded("timed out waiting for the peer's membership changes");
         let reply = timeout(CALL_TIMEOUT, call).await.map_err(late)??.into_inner();
         let has_learned = learn(running, byzantine, reply.changes).await?;
-        let (claimed, ours) = (Epoch::new(reply.epoch), byzantine.history().newest().epoch());
+
+        let claimed = Epoch::new(reply.epoch);
+        let ours = byzantine.history().newest().epoch();
         // Each further call needs progress on one side, so a hostile peer cannot keep this loop running.
-        let can_teach = claimed < ours && Some(claimed) > theirs;
-        if !(can_teach || (has_learned && claimed > ours)) {
+        let has_peer_advanced = Some(claimed) > theirs;
+        let can_send_more = claimed < ours && has_peer_advanced;
+        let can_learn_more = claimed > ours && has_learned;
+        if !can_send_more && !can_learn_more {
             return Ok(());
         }
         theirs = theirs.max(Some(claimed));
@@ -54,18 +60,24 @@ pub(super) async fn serve(
     let (Some(byzantine), Some(key)) = (running.peers.byzantine(), key) else {
         return Err(Status::failed_precondition("this service has the crash fault model"));
     };
-    let (theirs, ours) = (service_id("service_id", &request.service_id)?, running.shared.genesis.service);
+    let theirs = service_id("service_id", &request.service_id)?;
+    let ours = running.shared.genesis.service;
     if theirs != Some(ours) {
         let theirs = theirs.map_or_else(|| "none".to_owned(), |service| service.to_string());
         return Err(HelloError::OtherService { replica: key.replica_id(), theirs, ours }.into());
     }
-    let _turn = byzantine.epochs_turn(key).await;
+
+    let _permit = byzantine.epochs_permit(key).await;
     learn(running, byzantine, request.changes).await?;
     Ok(page(ours, &byzantine.history(), Some(Epoch::new(request.epoch))))
 }
 
+/// Returns this replica's epoch, and the first changes that a peer at the epoch `receiver` lacks, if that is known.
 fn page(service: ServiceId, history: &History, receiver: Option<Epoch>) -> v1::EpochPage {
-    let missing = receiver.map_or(&[][..], |epoch| history.changes_from(epoch));
+    let missing = match receiver {
+        Some(epoch) => history.changes_from(epoch),
+        None => &[],
+    };
     v1::EpochPage {
         service_id: id_bytes(service.as_bytes()),
         epoch: history.newest().epoch().get(),
@@ -78,8 +90,9 @@ async fn learn(running: &Running, byzantine: &ByzantinePeers, changes: Vec<Bytes
     if changes.is_empty() {
         return Ok(false);
     }
-    let (service, history, verifier) =
-        (running.shared.genesis.service, byzantine.history(), Arc::clone(&byzantine.verifier));
+    let service = running.shared.genesis.service;
+    let history = byzantine.history();
+    let verifier = Arc::clone(&byzantine.verifier);
     let before = history.newest().epoch();
     let verified = blocking(move || verify_page(service, &verifier, History::clone(&history), changes)).await;
     let verified = verified.map_err(|error| Status::invalid_argument(format!("invalid membership change: {error}")))?;
@@ -98,7 +111,8 @@ fn verify_page(
     let mut verified = Vec::new();
     for bytes in changes.into_iter().take(PAGE_CHANGES) {
         let change = EpochChange::decode(bytes)?;
-        if history.extend(&change)? {
+        let is_new = history.extend(&change)?;
+        if is_new {
             verified.push(verify(service, verifier, change)?);
         }
     }

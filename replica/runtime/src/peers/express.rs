@@ -1,8 +1,8 @@
 //! The express lane, on which small messages overtake the data in a peer stream.
 //!
-//! A priority in the send queue would not be enough, because the kernel holds megabytes of a connection's data. The lane
-//! therefore uses the idle direction of the *other* connection: a replica sends express messages as responses on the
-//! stream that the peer has opened. This needs no further connection, handshake or certificate rotation.
+//! A priority in the send queue would not be enough, because the kernel holds megabytes of a connection's data. The
+//! lane therefore uses the idle direction of the *other* connection: a replica sends express messages as responses on
+//! the stream that the peer has opened. This needs no further connection, handshake or certificate rotation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,7 +43,8 @@ impl Express {
     /// Sends a message. Returns false if the lane is closed or full.
     pub fn send(&self, outgoing: &Outgoing) -> bool {
         let response = v1::PeerHello { express: vec![convert::encode(outgoing.clone())], ..Default::default() };
-        self.responses.upgrade().is_some_and(|responses| responses.try_send(Ok(response)).is_ok())
+        let Some(responses) = self.responses.upgrade() else { return false };
+        responses.try_send(Ok(response)).is_ok()
     }
 }
 
@@ -68,6 +69,7 @@ impl Arrivals {
         self.0.load(Ordering::Relaxed)
     }
 
+    /// Returns whether both count the same stream.
     pub(super) fn is(&self, other: &Arrivals) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -75,20 +77,28 @@ impl Arrivals {
 
 /// Passes a peer's express messages to the core thread until the stream ends. Returns the reason.
 ///
-/// A leader whose blocks cannot arrive must not look alive, so the messages count only while the peer's own stream moves.
+/// A leader whose blocks cannot arrive must not look alive, so the messages count only while the peer's own stream
+/// moves.
 pub(super) async fn receive(receiver: &Receiver, responses: &mut Streaming<v1::PeerHello>) -> Status {
     let Receiver { peer, core, peers } = receiver;
-    let (mut arrivals, mut moved_at) = (None, Instant::now());
+    let mut last_arrivals = None;
+    let mut moved_at = Instant::now();
     let mut batches = responses.map_ok(|response| response.express).ready_chunks(BATCH_FRAMES_MAX);
     while let Some(mut batch) = batches.next().await {
-        if std::mem::replace(&mut arrivals, peers.arrivals(peer.slot)) != arrivals {
+        let arrivals = peers.arrivals(peer.slot);
+        if arrivals != last_arrivals {
+            last_arrivals = arrivals;
             moved_at = Instant::now();
         }
-        let stall = Duration::from_micros(STALL_TIMEOUTS * core.status.borrow().election_timeout_us);
-        if arrivals.is_none() || moved_at.elapsed() > stall {
+        let stall_timeout = Duration::from_micros(STALL_TIMEOUTS * core.status.borrow().election_timeout_us);
+        let is_stalled = arrivals.is_none() || moved_at.elapsed() > stall_timeout;
+        if is_stalled {
+            // Drop the messages, but keep an error, which ends the stream.
             batch.retain(Result::is_err);
         }
-        let (has_messages, taken) = (batch.iter().any(Result::is_ok), receiver.take(batch).await);
+
+        let has_messages = batch.iter().any(Result::is_ok);
+        let taken = receiver.take(batch).await;
         // The peer's disconnect may have overtaken the messages, which would undo it.
         if has_messages
             && peers.arrivals(peer.slot).is_none()

@@ -37,6 +37,7 @@ impl http_body::Body for HelloLimit {
             let missing = PREFIX_BYTES - self.prefix.len();
             self.prefix.extend(bytes.iter().take(missing));
         }
+        // The pattern matches once the whole prefix has arrived, which may take several frames.
         if let Ok([_flag, length @ ..]) = <[u8; PREFIX_BYTES]>::try_from(&self.prefix[..])
             && u32::from_be_bytes(length) > HELLO_BYTES_MAX
         {

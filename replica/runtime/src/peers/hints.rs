@@ -33,17 +33,22 @@ pub(super) fn direct_address(args: &Args, peer: &str) -> Option<SocketAddr> {
     if !args.site_addresses.is_empty() {
         return None;
     }
-    args.advertise_peer.as_ref().filter(|advertised| advertised.parse::<SocketAddr>().is_err())?;
+    let advertised = args.advertise_peer.as_ref()?;
+    let is_ip_address = advertised.parse::<SocketAddr>().is_ok();
+    if is_ip_address {
+        return None;
+    }
     if !args.peer_listen.ip().is_unspecified() {
         return Some(args.peer_listen);
     }
-    Some(SocketAddr::new(source_toward(peer.parse().ok()?)?, args.peer_listen.port()))
+    let own_ip = source_toward(peer.parse().ok()?)?;
+    Some(SocketAddr::new(own_ip, args.peer_listen.port()))
 }
 
 /// Dials the address that a verified member has stated, unless a stream to its process is open.
-pub(super) fn follow(process: &Arc<Process>, peers: &Arc<Peers>, peer: &PeerProcess, address: &str) {
+pub(super) fn dial_direct_address(process: &Arc<Process>, peers: &Arc<Peers>, peer: &PeerProcess, address: &str) {
     if let Ok(address) = address.parse()
-        && !peers.outbox(peer.slot).is_connected_to(peer.report.boot)
+        && !peers.send_queue(peer.slot).is_connected_to(peer.report.boot)
     {
         dial::dial_hint(process, peers, address);
     }
@@ -55,11 +60,19 @@ pub(super) fn is_plausible(address: &str) -> bool {
 }
 
 /// Dials the members that a verified member has listed, unless they are connected.
-pub(super) fn meet_members(process: &Arc<Process>, peers: &Arc<Peers>, teller: Slot, members: &[v1::MemberAddress]) {
+pub(super) fn dial_listed_members(
+    process: &Arc<Process>,
+    peers: &Arc<Peers>,
+    relayer: Slot,
+    members: &[v1::MemberAddress],
+) {
     for v1::MemberAddress { slot, peer_address } in members.iter().take(SUGGESTIONS_MAX) {
         let slot = Slot::new(*slot);
         let is_missing = slot != peers.slot() && peers.may_be_member(slot) && !peers.is_connected(slot);
-        if is_missing && is_plausible(peer_address) && peers.admission.admit_hearsay(teller, slot, peer_address) {
+        if !is_missing || !is_plausible(peer_address) {
+            continue;
+        }
+        if peers.admission.admit_relayed_address(relayer, slot, peer_address) {
             dial::dial_back(process, peers, peer_address);
         }
     }
@@ -74,6 +87,7 @@ pub(crate) fn suggest(process: &Arc<Process>, addresses: &[String]) -> Result<()
     let parse =
         |text: &String| text.parse().map_err(|_| Status::invalid_argument(format!("expected IP:PORT, got {text:?}")));
     let addresses: Vec<SocketAddr> = addresses.iter().map(parse).collect::<Result<_, _>>()?;
+
     let running = process.running().ok_or_else(|| Status::unavailable(process.not_running_reason()))?;
     if running.peers.all_connected() {
         return Ok(());

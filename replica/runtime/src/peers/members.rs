@@ -15,6 +15,7 @@ pub(crate) struct Members {
     /// The epoch and the next free slot of the newest committed configuration. An uncommitted change may be replaced,
     /// and its slot assigned to another replica.
     committed: (Epoch, Slot),
+    /// The members of `newest`, and those whose removal is not committed yet.
     slots: BTreeMap<ReplicaId, Slot>,
     /// Whether the newest configuration is settled.
     is_settled: bool,
@@ -55,8 +56,10 @@ impl Members {
     /// A damaged log can take the holder back to an epoch before the change that added it. That it `has_had_blocks`
     /// then shows that it was added, because only members are sent any.
     pub fn predate(&self, slot: Slot, epoch: Epoch, has_had_blocks: bool) -> bool {
-        let (committed, next) = self.committed;
-        slot >= next && (epoch > committed || has_had_blocks)
+        let (committed_epoch, next_slot) = self.committed;
+        let is_unassigned = slot >= next_slot;
+        let was_added_later = epoch > committed_epoch || has_had_blocks;
+        is_unassigned && was_added_later
     }
 
     /// Returns the slot of a member.

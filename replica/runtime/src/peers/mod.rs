@@ -2,8 +2,8 @@
 //!
 //! Each pair of replicas has two gRPC streams, one opened by each side. A replica sends messages on the stream
 //! that it opened ([`dial`]) and receives them on the other ([`serve`]). Delivery is best effort: messages to a
-//! disconnected or slow peer are dropped ([`outbox`]), and the protocol retransmits. Only [`express`] messages travel
-//! against the direction of a stream.
+//! disconnected or slow peer are dropped ([`send_queue`]), and the protocol retransmits. Only [`express`] messages
+//! travel against the direction of a stream.
 //!
 //! A stream starts with a Hello that identifies the caller and carries its boot report. The callee checks the protocol
 //! version, the service, membership and rollback, then replies with its own Hello or refuses. Only the Hello ties an
@@ -26,9 +26,9 @@ mod express;
 mod hello_limit;
 mod hints;
 mod members;
-mod outbox;
 mod prepare;
 mod report;
+mod send_queue;
 mod serve;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,9 +48,9 @@ pub(crate) use dial::{dial_all, dial_back};
 pub(crate) use express::Arrivals;
 pub(crate) use hello_limit::HelloLimit;
 pub(crate) use hints::suggest;
-pub(crate) use outbox::Outbox;
 pub(crate) use prepare::{active_limits, ask_to_prepare, prepare_here, serve as serve_prepare};
 pub(crate) use report::fetch as fetch_report;
+pub(crate) use send_queue::SendQueue;
 pub(crate) use serve::PeerService;
 
 use crate::core::{CoreHandle, PeerProcess};
@@ -71,7 +71,7 @@ pub(crate) struct Peers {
     /// The highest feature level that this replica has applied.
     level: AtomicU16,
     members: Mutex<Members>,
-    outboxes: Mutex<BTreeMap<Slot, Arc<Outbox>>>,
+    send_queues: Mutex<BTreeMap<Slot, Arc<SendQueue>>>,
     info: Mutex<BTreeMap<Slot, PeerInfo>>,
     /// The open incoming streams of each member.
     incoming: Mutex<BTreeMap<Slot, Vec<Arrivals>>>,
@@ -194,7 +194,7 @@ impl Peers {
             metrics,
             level: AtomicU16::new(FeatureLevel::BASE.get()),
             members: Mutex::new(Members::of(first)),
-            outboxes: Mutex::default(),
+            send_queues: Mutex::default(),
             info: Mutex::new(info),
             incoming: Mutex::default(),
             dialled: Mutex::default(),
@@ -209,25 +209,33 @@ impl Peers {
 
     /// Returns whether a certified change has removed this replica, which must then stop using its key.
     pub fn has_lost_key(&self) -> bool {
-        !self.admission.trusts_peers()
-            && lock(&self.members).newest().removed().values().any(|removed| *removed == self.me)
+        if self.admission.trusts_peers() {
+            return false;
+        }
+        lock(&self.members).newest().removed().values().any(|removed| *removed == self.me)
     }
 
     /// Applies a new membership and drops the queues and addresses of removed members.
     pub fn update(&self, membership: &MembershipStatus) {
         let members = Members::from_status(membership);
         let slots: BTreeSet<Slot> = members.slots().collect();
-        let next = members.newest().next_slot();
+        let next_slot = members.newest().next_slot();
         *lock(&self.members) = members;
-        self.admission.retain(|slot| slots.contains(slot) || *slot >= next);
+
         // Keep slots that are not assigned here yet. They belong to members that this replica has not learned of.
-        lock(&self.outboxes).retain(|slot, _| slots.contains(slot) || *slot >= next);
+        let may_be_member = |slot: &Slot| slots.contains(slot) || *slot >= next_slot;
+        self.admission.retain(may_be_member);
+        lock(&self.send_queues).retain(|slot, _| may_be_member(slot));
     }
 
     /// Queues a message. Returns false and drops the message if the peer is not connected or its queue is full.
     pub fn send(&self, outgoing: Outgoing) -> bool {
-        let (to, outbox) = (outgoing.to, lock(&self.outboxes).get(&outgoing.to).cloned());
-        let is_queued = outbox.is_some_and(|outbox| outbox.push(outgoing));
+        let to = outgoing.to;
+        let send_queue = lock(&self.send_queues).get(&to).cloned();
+        let is_queued = match send_queue {
+            Some(send_queue) => send_queue.push(outgoing),
+            None => false,
+        };
         if !is_queued {
             self.metrics.peer_traffic.observe_failure(to);
         }
@@ -236,13 +244,15 @@ impl Peers {
 
     /// Counts messages that a stream has taken for a member.
     fn count_sent(&self, to: Slot, messages: &[v1::PeerMessage]) {
-        self.metrics.peer_traffic.observe_sent(to, messages.iter().map(prost::Message::encoded_len).sum());
+        let bytes = messages.iter().map(prost::Message::encoded_len).sum();
+        self.metrics.peer_traffic.observe_sent(to, bytes);
     }
 
     /// Returns a member's send queue, creating it if necessary.
-    pub fn outbox(&self, slot: Slot) -> Arc<Outbox> {
-        let mut outboxes = lock(&self.outboxes);
-        Arc::clone(outboxes.entry(slot).or_insert_with(|| Arc::new(Outbox::new(&self.metrics))))
+    pub fn send_queue(&self, slot: Slot) -> Arc<SendQueue> {
+        let mut send_queues = lock(&self.send_queues);
+        let queue = send_queues.entry(slot).or_insert_with(|| Arc::new(SendQueue::new(&self.metrics)));
+        Arc::clone(queue)
     }
 
     /// Records that an incoming stream from this member opened.
@@ -254,18 +264,22 @@ impl Peers {
     pub fn stream_closed(&self, slot: Slot, stream: &Arrivals) -> bool {
         let mut incoming = lock(&self.incoming);
         let streams = incoming.get_mut(&slot).expect("the stream was registered");
+        let open_before = streams.len();
         streams.retain(|other| !other.is(stream));
+        assert_eq!(streams.len() + 1, open_before, "a stream opens once and ends once");
         streams.is_empty()
     }
 
     /// Returns a number that changes whenever bytes arrive from this member, or `None` if it has no incoming stream.
     pub fn arrivals(&self, slot: Slot) -> Option<u64> {
-        lock(&self.incoming).get(&slot)?.iter().map(Arrivals::count).reduce(u64::wrapping_add)
+        let incoming = lock(&self.incoming);
+        let streams = incoming.get(&slot)?;
+        streams.iter().map(Arrivals::count).reduce(u64::wrapping_add)
     }
 
     /// Returns whether an outgoing stream to this member is open.
     pub fn is_connected(&self, slot: Slot) -> bool {
-        lock(&self.outboxes).get(&slot).is_some_and(|outbox| outbox.is_connected())
+        lock(&self.send_queues).get(&slot).is_some_and(|send_queue| send_queue.is_connected())
     }
 
     /// Waits until no outgoing stream to this member is open.
@@ -288,7 +302,7 @@ impl Peers {
 
     /// Returns whether no other member is connected.
     pub fn is_alone(&self) -> bool {
-        !lock(&self.outboxes).values().any(|outbox| outbox.is_connected())
+        !lock(&self.send_queues).values().any(|send_queue| send_queue.is_connected())
     }
 
     pub fn service(&self) -> ServiceId {
@@ -311,15 +325,18 @@ impl Peers {
 
     /// Releases the reservation of an address.
     pub fn release_address(&self, address: &str) {
-        lock(&self.dialled).remove(address);
+        let was_claimed = lock(&self.dialled).remove(address);
+        assert!(was_claimed, "only the task that has claimed an address releases it");
     }
 
     /// Returns the members that may have this address.
     pub fn advertisers_of(&self, address: &str) -> Vec<Slot> {
         let mut slots = self.admission.advertisers_of(address);
-        // An address of a connected member is not dialled, so a lie could otherwise hide that of another member.
-        let hearsay = self.byzantine().map(|peers| peers.said_to_have(address)).unwrap_or_default();
-        slots.extend(hearsay.into_iter().filter(|slot| !self.is_connected(*slot)));
+        if let Some(byzantine) = self.byzantine() {
+            // An address of a connected member is not dialled, so a lie could otherwise hide that of another member.
+            let alleged = byzantine.alleged_owners_of(address);
+            slots.extend(alleged.into_iter().filter(|slot| !self.is_connected(*slot)));
+        }
         slots.retain(|slot| self.may_be_member(*slot));
         slots
     }
@@ -331,8 +348,8 @@ impl Peers {
 
     /// Returns the peer address of a member, if an outgoing stream to it is open.
     pub fn address_of(&self, slot: Slot) -> Option<String> {
-        let address = lock(&self.reached).get(&slot).cloned();
-        address.filter(|_| self.is_connected(slot))
+        let address = lock(&self.reached).get(&slot).cloned()?;
+        if self.is_connected(slot) { Some(address) } else { None }
     }
 
     /// Records the service's feature level. A lower level, as during a rebuild of the state, is ignored.
@@ -347,18 +364,25 @@ impl Peers {
     /// Checks that a peer supports the service's feature level and, in the Byzantine model, has not been removed. Open
     /// streams repeat this check for each frame.
     pub fn check_peer(&self, peer: &PeerProcess) -> Result<(), HelloError> {
-        let (level, PeerProcess { slot, replica, supported, .. }) = (self.level(), *peer);
+        let level = self.level();
+        let PeerProcess { slot, replica, supported, .. } = *peer;
         if !self.admission.trusts_peers() && lock(&self.members).newest().is_removed(slot) {
             return Err(HelloError::Removed { replica, slot, service: self.service });
         }
-        if supported < level { Err(HelloError::Older { replica, supported, level }) } else { Ok(()) }
+        if supported < level {
+            return Err(HelloError::Older { replica, supported, level });
+        }
+        Ok(())
     }
 
     /// Ends the incoming stream of a removed member. It may have missed the change, and learns of it only from a
     /// refusal.
-    pub fn check_not_dismissed(&self, &PeerProcess { slot, replica, .. }: &PeerProcess) -> Result<(), HelloError> {
-        let is_dismissed = lock(&self.members).has_dismissed(slot);
-        if is_dismissed { Err(HelloError::Removed { replica, slot, service: self.service }) } else { Ok(()) }
+    pub fn check_not_dismissed(&self, peer: &PeerProcess) -> Result<(), HelloError> {
+        let PeerProcess { slot, replica, .. } = *peer;
+        if lock(&self.members).has_dismissed(slot) {
+            return Err(HelloError::Removed { replica, slot, service: self.service });
+        }
+        Ok(())
     }
 
     /// Returns whether a peer that is trusted has refused this replica because of its removal. Only the text says so in
@@ -375,7 +399,8 @@ impl Peers {
             peer_address: info.peer_address.clone(),
         };
         let mut addresses: Vec<_> = lock(&self.info).iter().map(address).collect();
-        addresses.retain(|it| hints::is_plausible(&it.peer_address) && self.may_be_member(Slot::new(it.slot)));
+        addresses
+            .retain(|member| hints::is_plausible(&member.peer_address) && self.may_be_member(Slot::new(member.slot)));
         addresses
     }
 
@@ -416,12 +441,14 @@ impl Peers {
         if replica == self.me {
             return Ok(Remote::Myself);
         }
+
         let slot = self.admission.slot_of(&lock(&self.members), self.service, replica, hello)?;
-        let holds = convert::decode_mark("holds", hello.holds)?;
-        let report = BootReport { boot: hello.boot, nonce: hello.start, at_boot: holds };
-        let supported = FeatureLevel::new(u16::try_from(hello.supported_level).unwrap_or(u16::MAX));
-        let (supported, has_express_lane) = (supported.max(FeatureLevel::BASE), hello.has_express_lane);
-        let peer = PeerProcess { slot, replica, report, supported, has_express_lane };
+        let at_boot = convert::decode_mark("holds", hello.holds)?;
+        let report = BootReport { boot: hello.boot, nonce: hello.start, at_boot };
+        let stated_level = FeatureLevel::new(u16::try_from(hello.supported_level).unwrap_or(u16::MAX));
+        // A release that predates feature levels leaves the field at 0, and supports the base level.
+        let supported = stated_level.max(FeatureLevel::BASE);
+        let peer = PeerProcess { slot, replica, report, supported, has_express_lane: hello.has_express_lane };
         self.check_peer(&peer)?;
         Ok(Remote::Member(peer))
     }
@@ -438,8 +465,12 @@ impl Peers {
         if let Remote::Member(peer @ PeerProcess { slot, replica, report, .. }) = remote {
             let result = core.check_peer(peer).await.map_err(|_| HelloError::Stopping)?;
             result.map_err(|rollback| HelloError::RolledBack { replica, rollback })?;
-            let (client_address, peer_address) = (hello.client_address.clone(), hello.peer_address.clone());
-            lock(&self.info).insert(slot, PeerInfo { boot: report.boot, client_address, peer_address });
+            let info = PeerInfo {
+                boot: report.boot,
+                client_address: hello.client_address.clone(),
+                peer_address: hello.peer_address.clone(),
+            };
+            lock(&self.info).insert(slot, info);
         }
         Ok(remote)
     }

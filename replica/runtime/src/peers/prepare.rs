@@ -25,7 +25,7 @@ const CALL_ROUND_TRIPS: u64 = 3;
 pub(crate) fn active_limits(running: &Running) -> Option<CodeLimits> {
     let views = running.core.published.views.borrow();
     let deployment = &views.as_ref()?.status().deployment;
-    deployment.active.map(|_| deployment.limits)
+    if deployment.active.is_some() { Some(deployment.limits) } else { None }
 }
 
 /// Makes this replica compile stored code, unless it has already done so. Never blocks.
@@ -34,11 +34,15 @@ pub(crate) fn prepare_here(running: &Running, id: CodeId, limits: CodeLimits) ->
     let view = running.core.published.views.borrow().clone();
     let code = view.and_then(|view| try_reading(|| view.code(id)).ok()?);
     let (Some(machine), Some(code)) = (&running.wasm, code) else { return Readiness::NotStored };
+
     let memory = running.core.status.borrow().usage.resources.and_then(|resources| resources.memory_bytes);
     let memory = memory.or_else(lockstep_wasm::memory_limit);
-    if let Some(shortage) = memory.and_then(|bytes| limits.new_shortage(active_limits(running), bytes)) {
+    if let Some(bytes) = memory
+        && let Some(shortage) = limits.new_shortage(active_limits(running), bytes)
+    {
         return Readiness::Failed(shortage);
     }
+
     match machine.prepare(&Code { limits, ..code }) {
         Preparation::Ready => Readiness::Ready,
         Preparation::Compiling => Readiness::Compiling,
@@ -55,15 +59,24 @@ pub(crate) async fn ask_to_prepare(
 ) -> Readiness {
     let Some(running) = process.running() else { return Readiness::Unreachable };
     let Some(address) = running.peers.address_of(slot) else { return Readiness::Unreachable };
+
     let request = v1::PrepareCodeRequest {
         replica_id: id_bytes(replica.as_bytes()),
         sha256: code_id_bytes(id),
         limits: Some(limits.into()),
     };
-    let call = async { dial::connect(process, &address).await?.0.prepare_code(request).await };
-    let round_trip = running.core.status.borrow().links.iter().find(|it| it.peer == slot).map_or(0, |it| it.round_trip);
+    let call = async {
+        let (mut client, _link) = dial::connect(process, &address).await?;
+        client.prepare_code(request).await
+    };
+    let round_trip = {
+        let status = running.core.status.borrow();
+        let link = status.links.iter().find(|link| link.peer == slot);
+        link.map_or(0, |link| link.round_trip)
+    };
     let limit = ANSWER_TIMEOUT + Duration::from_micros(CALL_ROUND_TRIPS * round_trip);
-    let response = match timeout(limit, call).await.unwrap_or(Err(Status::deadline_exceeded("timed out"))) {
+    let result = timeout(limit, call).await.unwrap_or(Err(Status::deadline_exceeded("timed out")));
+    let response = match result {
         Ok(response) => response.into_inner(),
         Err(status) => {
             tracing::debug!(peer = %slot, %status, "failed to ask a peer to compile code");
@@ -79,16 +92,20 @@ pub(crate) async fn ask_to_prepare(
     }
 }
 
+/// Answers a request to compile code with this replica's progress.
 pub(crate) fn serve(process: &Process, request: v1::PrepareCodeRequest) -> Result<v1::PrepareCodeResponse, Status> {
     let running = process.running().ok_or_else(|| Status::unavailable(process.not_running_reason()))?;
-    let (expected, me) = (replica_id("replica_id", &request.replica_id)?, process.startup_identity.replica);
+    let expected = replica_id("replica_id", &request.replica_id)?;
+    let me = process.startup_identity.replica;
     if expected != me {
         return Err(Status::failed_precondition(format!("this is replica {me}, not {expected}")));
     }
-    let (id, limits) = (code_id("sha256", &request.sha256)?, CodeLimits::from(request.limits.unwrap_or_default()));
+    let id = code_id("sha256", &request.sha256)?;
+    let limits = CodeLimits::from(request.limits.unwrap_or_default());
     if !limits.is_valid() {
         return Err(Status::invalid_argument("the limits are out of range"));
     }
+
     let (state, message) = match prepare_here(running, id, limits) {
         Readiness::Ready => (State::Ready, String::new()),
         Readiness::Compiling => (State::Compiling, String::new()),

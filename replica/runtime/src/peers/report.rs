@@ -26,12 +26,16 @@ pub(super) async fn serve(process: &Process) -> Result<v1::StatusResponse, Statu
     Ok(status::of_process(process, false).await.into())
 }
 
+/// Asks a connected member for its status, on a connection of its own.
 pub(crate) async fn fetch(process: &Process, running: &Running, member: Slot) -> Result<StatusReport, Status> {
     check_model(process)?;
     let address = running.peers.address_of(member);
     let address = address
         .ok_or_else(|| Status::unavailable(format!("the replica that relays statuses is not connected to {member}")))?;
-    let call = async { dial::connect(process, &address).await?.0.report(v1::StatusRequest {}).await };
+    let call = async {
+        let (mut client, _link) = dial::connect(process, &address).await?;
+        client.report(v1::StatusRequest {}).await
+    };
     let late = |_| Status::unavailable(format!("{member} did not answer in time"));
     let response = timeout(ANSWER_TIMEOUT, call).await.map_err(late)??.into_inner();
     response.try_into().map_err(|error| Status::unavailable(format!("{member} sent an invalid status: {error}")))

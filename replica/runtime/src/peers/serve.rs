@@ -20,8 +20,8 @@ use crate::process::{Process, Running};
 
 /// The timeout for the caller's Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// The frames that are taken together if they have arrived. A batch costs a replica about as much as one small frame, so
-/// one that is short of processor time catches up instead of falling ever further behind.
+/// The frames that are taken together if they have arrived. A batch costs a replica about as much as one small frame,
+/// so one that is short of processor time catches up instead of falling ever further behind.
 pub(super) const BATCH_FRAMES_MAX: usize = 32;
 /// The size up to which frames form one batch.
 const BATCH_BYTES_MAX: usize = 16 << 10;
@@ -48,6 +48,7 @@ impl v1::peer_server::Peer for PeerService {
         let Some(running) = self.process.running() else {
             return Err(Status::unavailable(self.process.not_running_reason()));
         };
+
         let first = timeout(HELLO_TIMEOUT, frames.message()).await;
         let Ok(Ok(Some(v1::PeerFrame { hello: Some(hello), messages }))) = first else {
             return Err(Status::invalid_argument("the first frame must be a Hello and arrive within five seconds"));
@@ -60,14 +61,16 @@ impl v1::peer_server::Peer for PeerService {
                 return Err(error.into());
             }
         };
+
         let (answers, stream) = mpsc::channel(express::QUEUED_MAX);
         answers.try_send(Ok(running.peers.hello())).expect("a new channel has capacity");
         if let Some(peer @ PeerProcess { slot: from, .. }) = peer {
             tracing::debug!(peer = %from, address = %caller.address, "accepted an incoming peer stream");
             caller.seat.pin();
-            hints::follow(&self.process, &running.peers, &peer, &hello.direct_address);
+            hints::dial_direct_address(&self.process, &running.peers, &peer, &hello.direct_address);
             dial_back(&self.process, &running.peers, &hello.peer_address);
-            hints::meet_members(&self.process, &running.peers, from, &hello.member_addresses);
+            hints::dial_listed_members(&self.process, &running.peers, from, &hello.member_addresses);
+
             let receiver = Receiver::new(peer, running);
             let process = Arc::clone(&self.process);
             running.peers.stream_opened(from, &arrivals);
@@ -86,9 +89,15 @@ impl v1::peer_server::Peer for PeerService {
                 let _ = tokio::join!(answers.send(Err(ended)), disconnected);
             });
         }
+
         let peers = Arc::clone(&running.peers);
-        let count = move |hello: &v1::PeerHello| peer.iter().for_each(|to| peers.count_sent(to.slot, &hello.express));
-        Ok(Response::new(Box::pin(ReceiverStream::new(stream).inspect_ok(count))))
+        let count_express = move |response: &v1::PeerHello| {
+            if let Some(peer) = &peer {
+                peers.count_sent(peer.slot, &response.express);
+            }
+        };
+        let responses = ReceiverStream::new(stream).inspect_ok(count_express);
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn prepare_code(
@@ -141,7 +150,8 @@ impl Receiver {
     ) -> Status {
         let mut batches = frames.map_ok(|frame| frame.messages).ready_chunks(BATCH_FRAMES_MAX);
         let mut batch = vec![Ok(first)];
-        let mut lane = self.peer.has_express_lane.then(|| Express::new(self.peer.report.boot, answers));
+        let mut unclaimed_lane =
+            if self.peer.has_express_lane { Some(Express::new(self.peer.report.boot, answers)) } else { None };
         loop {
             if let Err(status) = self.take(batch).await {
                 tracing::debug!(peer = %self.peer.slot, %status, "incoming peer stream ended");
@@ -151,23 +161,35 @@ impl Receiver {
                 batch = batches.next() => batch.unwrap_or_else(|| vec![Err(Status::ok("the stream ended"))]),
                 () = answers.closed() => return Status::cancelled("the stream was closed"),
             };
-            // The Hello is not enough: a peer that reaches this replica at two addresses closes the second stream.
-            if let Some(lane) = lane.take_if(|_| batch.iter().all(Result::is_ok)) {
-                self.peers.outbox(self.peer.slot).set_express(lane);
+            // The peer claims the express lane with its first frame after the Hello. The Hello is not enough: a peer
+            // that reaches this replica at two addresses closes the second stream.
+            if let Some(lane) = unclaimed_lane.take_if(|_| batch.iter().all(Result::is_ok)) {
+                self.peers.send_queue(self.peer.slot).set_express(lane);
             }
         }
     }
 
-    /// Passes frames to the core thread, up to the first error.
+    /// Passes frames to the core thread, up to the first error. Consecutive small frames are merged into one batch.
     pub async fn take(&self, frames: Vec<Received>) -> Result<(), Status> {
-        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
         for frame in frames {
-            let bytes: usize = frame.iter().flatten().map(v1::PeerMessage::encoded_len).sum();
+            let messages = match frame {
+                Ok(messages) => messages,
+                Err(status) => {
+                    self.deliver(batch, batch_bytes).await?;
+                    return Err(status);
+                }
+            };
+            let bytes: usize = messages.iter().map(v1::PeerMessage::encoded_len).sum();
+            // `deliver` applies the limit of a frame to the batch, so merging must not exceed it.
             let room = self.peers.admission.frame_messages_max().saturating_sub(batch.len());
-            if batch_bytes + bytes > BATCH_BYTES_MAX || !frame.as_ref().is_ok_and(|messages| messages.len() <= room) {
-                self.deliver(std::mem::take(&mut batch), std::mem::take(&mut batch_bytes)).await?;
+            let fits = batch_bytes + bytes <= BATCH_BYTES_MAX && messages.len() <= room;
+            if !fits {
+                self.deliver(std::mem::take(&mut batch), batch_bytes).await?;
+                batch_bytes = 0;
             }
-            batch.extend(frame?);
+            batch.extend(messages);
             batch_bytes += bytes;
         }
         self.deliver(batch, batch_bytes).await
@@ -179,16 +201,20 @@ impl Receiver {
             return Ok(());
         }
         self.peers.metrics.peer_traffic.observe_received(self.peer.slot, bytes);
+
         if self.peers.is_superseded(self.peer.slot, self.peer.report.boot) {
             return Err(Status::aborted("a newer process of the same replica has connected"));
         }
         self.peers.check_peer(&self.peer)?;
         self.peers.check_not_dismissed(&self.peer)?;
-        let (limit, actual) = (self.peers.admission.frame_messages_max(), messages.len());
+        let limit = self.peers.admission.frame_messages_max();
+        let actual = messages.len();
         if actual > limit {
             return Err(WireError::TooMany { field: "messages", limit, actual }.into());
         }
-        let decoded = messages.into_iter().map(convert::decode).collect::<Result<Vec<_>, _>>().map_err(|error| {
+
+        let decoded = messages.into_iter().map(convert::decode).collect::<Result<Vec<_>, _>>();
+        let decoded = decoded.map_err(|error| {
             let replica = self.peer.replica;
             tracing::warn!(peer = %self.peer.slot, %replica, %error, "closing a peer stream after a malformed message");
             Status::invalid_argument(format!("malformed message: {error}; closing the stream"))

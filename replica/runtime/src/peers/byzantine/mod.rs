@@ -27,7 +27,7 @@ const CONNECTIONS_MAX: usize = 4;
 const BATCHES_MAX: usize = 2;
 /// The shortest interval between two changes of the addresses that a member states.
 const MOVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause before each `SyncEpochs` call of a caller that is not a known member. Such calls take turns.
+/// The pause before each `SyncEpochs` call of a caller that is not a known member. Such calls run one at a time.
 const STRANGER_PAUSE: Duration = Duration::from_millis(10);
 /// The length limit of an address in a Hello: a DNS name and a port.
 const ADDRESS_BYTES_MAX: usize = 260;
@@ -40,30 +40,32 @@ pub(crate) struct ByzantinePeers {
     /// A copy of the engine's history.
     history: watch::Sender<Arc<History>>,
     shares: Mutex<BTreeMap<Slot, Share>>,
-    /// The one turn that all callers share who are not known members.
+    /// The one permit that all callers share who are not known members.
     strangers: Arc<Semaphore>,
 }
 
 /// What one member occupies.
 struct Share {
     connections: Vec<Arc<Seat>>,
+    /// Has [`BATCHES_MAX`] permits.
     batches: Arc<Semaphore>,
     /// The peer address and the direct address that the member last stated, and the time at which they changed.
     addresses: Option<([String; 2], Instant)>,
     /// The peer address that the member last stated for each other one, and the time at which it changed.
-    hearsay: BTreeMap<Slot, (String, Instant)>,
+    relayed: BTreeMap<Slot, (String, Instant)>,
 }
 
 impl Default for Share {
     fn default() -> Self {
         let batches = Arc::new(Semaphore::new(BATCHES_MAX));
-        Share { connections: Vec::new(), batches, addresses: None, hearsay: BTreeMap::new() }
+        Share { connections: Vec::new(), batches, addresses: None, relayed: BTreeMap::new() }
     }
 }
 
 impl ByzantinePeers {
     pub fn new(service: ServiceId, history: History) -> Self {
-        let (history, strangers) = (watch::Sender::new(Arc::new(history)), Arc::new(Semaphore::new(1)));
+        let history = watch::Sender::new(Arc::new(history));
+        let strangers = Arc::new(Semaphore::new(1));
         ByzantinePeers { service, verifier: Arc::default(), history, shares: Mutex::default(), strangers }
     }
 
@@ -92,10 +94,12 @@ impl ByzantinePeers {
         let mut shares = lock(&self.shares);
         let share = shares.entry(slot).or_default();
         share.connections.retain(|seat| !seat.has_ended());
+        assert!(share.connections.len() <= CONNECTIONS_MAX, "a member stays within its share of connections");
         // A connection is pinned by its first stream.
         if seat.is_pinned() || share.connections.len() == CONNECTIONS_MAX {
             return Err(HelloError::OverShare { slot, reason: "has too many open streams" });
         }
+
         let stated = [hello.peer_address.clone(), hello.direct_address.clone()];
         match &share.addresses {
             Some((known, _)) if *known == stated => {}
@@ -114,46 +118,49 @@ impl ByzantinePeers {
         lock(&self.shares).iter().filter(|(_, share)| advertises(share)).map(|(slot, _)| *slot).collect()
     }
 
-    /// Records the address that `teller` states for another member. It may be false, so it replaces only what the same
-    /// teller has stated before.
-    pub(super) fn admit_hearsay(&self, teller: Slot, slot: Slot, address: &str) -> bool {
+    /// Records the address that `relayer` states for another member. It may be false, so it replaces only what the same
+    /// member has stated before. Returns false if the address is refused.
+    pub(super) fn admit_relayed_address(&self, relayer: Slot, slot: Slot, address: &str) -> bool {
         let history = self.history();
         if !is_valid_address(address) || history.newest().member(slot).is_none() {
             return false;
         }
+
         let mut shares = lock(&self.shares);
-        let hearsay = &mut shares.entry(teller).or_default().hearsay;
-        hearsay.retain(|slot, _| history.newest().member(*slot).is_some());
-        match hearsay.get(&slot) {
+        let relayed = &mut shares.entry(relayer).or_default().relayed;
+        relayed.retain(|slot, _| history.newest().member(*slot).is_some());
+        match relayed.get(&slot) {
             Some((known, _)) if known == address => {}
             Some((_, since)) if since.elapsed() < MOVE_INTERVAL => return false,
-            _ => _ = hearsay.insert(slot, (address.to_owned(), Instant::now())),
+            _ => {
+                relayed.insert(slot, (address.to_owned(), Instant::now()));
+            }
         }
         true
     }
 
-    /// Returns the members that are said to have an address.
-    pub(super) fn said_to_have(&self, address: &str) -> Vec<Slot> {
+    /// Returns the members for which some member has relayed this address.
+    pub(super) fn alleged_owners_of(&self, address: &str) -> Vec<Slot> {
         let shares = lock(&self.shares);
-        let hearsay = shares.values().flat_map(|share| &share.hearsay);
-        hearsay.filter(|(_, (known, _))| known == address).map(|(slot, _)| *slot).collect()
+        let relayed = shares.values().flat_map(|share| &share.relayed);
+        relayed.filter(|(_, (known, _))| known == address).map(|(slot, _)| *slot).collect()
     }
 
     /// Waits until a member may submit another batch of messages.
-    pub(super) async fn turn(&self, slot: Slot) -> OwnedSemaphorePermit {
+    pub(super) async fn batch_permit(&self, slot: Slot) -> OwnedSemaphorePermit {
         let batches = Arc::clone(&lock(&self.shares).entry(slot).or_default().batches);
         batches.acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Waits until the owner of `key` may exchange membership changes. Anyone can make a key, so strangers have a
     /// common rate limit, which does not delay the members.
-    pub(super) async fn epochs_turn(&self, key: PublicKey) -> OwnedSemaphorePermit {
+    pub(super) async fn epochs_permit(&self, key: PublicKey) -> OwnedSemaphorePermit {
         if let Some(slot) = self.history().newest().slot_of(key.replica_id()) {
-            return self.turn(slot).await;
+            return self.batch_permit(slot).await;
         }
-        let turn = Arc::clone(&self.strangers).acquire_owned().await.expect("the semaphore is never closed");
+        let permit = Arc::clone(&self.strangers).acquire_owned().await.expect("the semaphore is never closed");
         tokio::time::sleep(STRANGER_PAUSE).await;
-        turn
+        permit
     }
 
     /// Verifies the signatures of a member's messages in one batch, and returns the events in the order of the
@@ -162,13 +169,15 @@ impl ByzantinePeers {
     /// Each batch runs on a thread of its own. A shared thread would make every vote wait behind the thousands of
     /// signatures that a hostile member can put into one message.
     pub(super) async fn verify(&self, from: Slot, messages: Vec<(Epoch, PeerMessage)>) -> Vec<Result<Event, Fault>> {
-        let (service, verifier) = (self.service, Arc::clone(&self.verifier));
+        let service = self.service;
+        let verifier = Arc::clone(&self.verifier);
         let has_signatures = messages.iter().any(|(_, message)| matches!(message, PeerMessage::Byzantine(_)));
         let work = move || verify_batch(service, &verifier, from, messages);
         if has_signatures { blocking(work).await } else { work() }
     }
 }
 
+/// Returns an event or a fault for each message. Those other than [`PeerMessage::Byzantine`] pass unchecked.
 fn verify_batch(
     service: ServiceId,
     verifier: &Ed25519,
@@ -181,13 +190,20 @@ fn verify_batch(
         _ => None,
     });
     let mut results = verify_messages(service, verifier, signed).into_iter();
-    let event = |(epoch, message)| match message {
-        PeerMessage::Byzantine(_) => {
-            results.next().expect("each message has a result").map(|message| Event::Verified { from, message })
-        }
-        message => Ok(Event::Peer { from, epoch, message }),
-    };
-    messages.into_iter().map(event).collect()
+
+    let mut events = Vec::with_capacity(messages.len());
+    for (epoch, message) in messages {
+        let event = match message {
+            PeerMessage::Byzantine(_) => {
+                let result = results.next().expect("each message has a result");
+                result.map(|message| Event::Verified { from, message })
+            }
+            message => Ok(Event::Peer { from, epoch, message }),
+        };
+        events.push(event);
+    }
+    assert!(results.next().is_none(), "each result belongs to a signed message");
+    events
 }
 
 /// Checks that the sender of a Hello has proved the key of the replica that it names, and that its addresses can be
@@ -198,11 +214,10 @@ pub(super) fn authenticate(hello: &v1::PeerHello, key: Option<PublicKey>) -> Res
         return Err(HelloError::WrongKey { replica });
     }
     let addresses = [&hello.client_address, &hello.peer_address, &hello.direct_address];
-    if addresses.into_iter().all(|it| is_valid_address(it)) {
-        Ok(())
-    } else {
-        Err(HelloError::InvalidAddress { replica })
+    if !addresses.into_iter().all(|address| is_valid_address(address)) {
+        return Err(HelloError::InvalidAddress { replica });
     }
+    Ok(())
 }
 
 fn is_valid_address(text: &str) -> bool {

@@ -74,14 +74,16 @@ fn member_has_a_share_of_connections_and_one_address() {
 #[test]
 fn member_states_one_address_for_each_other_and_displaces_none() {
     let peers = peers();
-    let tell = |teller, slot, address: &str| peers.admission.admit_hearsay(Slot::new(teller), Slot::new(slot), address);
+    let tell = |relayer, slot, address: &str| {
+        peers.admission.admit_relayed_address(Slot::new(relayer), Slot::new(slot), address)
+    };
     assert!(tell(2, 4, "four:1") && tell(3, 4, "false:1") && tell(2, 4, "four:1"));
     assert!(!tell(3, 4, "false:2") && !tell(3, 5, "stranger:1") && !tell(3, 2, "\x1b[2J:1"));
     let owners = |address| peers.advertisers_of(address);
     assert_eq!(["four:1", "false:1", "false:2"].map(|address| owners(address).len()), [1, 1, 0]);
 
-    let outbox = peers.outbox(Slot::new(4));
-    let _stream = outbox.connect(1);
+    let send_queue = peers.send_queue(Slot::new(4));
+    let _stream = send_queue.connect(1);
     assert_eq!(owners("false:1"), [], "the address is free for its real owner");
 }
 
@@ -114,7 +116,7 @@ fn bad_message_does_not_affect_its_batch() {
 async fn strangers_share_a_rate_of_epoch_calls_that_does_not_delay_members() {
     let (peers, began) = (peers(), tokio::time::Instant::now());
     let call = async |number: u8| {
-        let _turn = peers.byzantine().unwrap().epochs_turn(key(number).public_key()).await;
+        let _turn = peers.byzantine().unwrap().epochs_permit(key(number).public_key()).await;
         began.elapsed()
     };
     let (strangers, member) = tokio::join!(futures::future::join_all((10..60).map(&call)), call(2));

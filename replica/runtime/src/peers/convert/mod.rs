@@ -57,7 +57,9 @@ pub(crate) fn encode(outgoing: Outgoing) -> v1::PeerMessage {
         }
         PeerMessage::Digests { generation: round, first, digests, acknowledged: (have_round, have) } => {
             let mut bytes = BytesMut::with_capacity(32 * digests.len());
-            digests.iter().for_each(|digest| bytes.extend_from_slice(digest.as_bytes()));
+            for digest in &digests {
+                bytes.extend_from_slice(digest.as_bytes());
+            }
             peer_message::Message::Digests(v1::Digests {
                 round,
                 first: first.get(),
@@ -193,7 +195,10 @@ fn decode_remembered(known: v1::RememberedReplica) -> Result<(ReplicaId, PeerRec
     let report = BootReport { boot: known.boot, nonce: known.start, at_boot };
     let observed = decode_mark("remembered.heard", known.heard)?;
     let replica = replica_id("remembered.replica_id", &known.replica_id)?;
-    let rejected = (known.found_out_boot > 0).then_some((known.found_out_boot, known.found_out_start));
+    let rejected = match known.found_out_boot {
+        0 => None,
+        boot => Some((boot, known.found_out_start)),
+    };
     Ok((replica, PeerRecord { report, observed, rejected }))
 }
 
@@ -266,23 +271,22 @@ fn decode_space(space: v1::Space) -> SpaceReport {
 fn encode_block(block: &Block) -> Bytes {
     let parts = block.encode_parts();
     let mut bytes = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
-    parts.iter().for_each(|part| bytes.extend_from_slice(part));
+    for part in &parts {
+        bytes.extend_from_slice(part);
+    }
     bytes.freeze()
 }
 
 fn encode_result(result: ForwardResult) -> forward_reply::Result {
+    let refusal = forward_reply::Result::Refusal;
     match result {
         ForwardResult::Outcome(outcome) | ForwardResult::Recalled(outcome) => {
             forward_reply::Result::Outcome(Bytes::from(outcome.encode()))
         }
-        ForwardResult::NotLeader => refusal(true, false),
-        ForwardResult::Unknown => refusal(false, false),
-        ForwardResult::Overloaded => refusal(true, true),
+        ForwardResult::NotLeader => refusal(v1::ForwardRefusal { never_proposed: true, overloaded: false }),
+        ForwardResult::Unknown => refusal(v1::ForwardRefusal { never_proposed: false, overloaded: false }),
+        ForwardResult::Overloaded => refusal(v1::ForwardRefusal { never_proposed: true, overloaded: true }),
     }
-}
-
-fn refusal(never_proposed: bool, overloaded: bool) -> forward_reply::Result {
-    forward_reply::Result::Refusal(v1::ForwardRefusal { never_proposed, overloaded })
 }
 
 /// Converts a message from its protobuf form, and returns it with the sender's epoch.
@@ -296,7 +300,8 @@ pub(crate) fn decode(message: v1::PeerMessage) -> Result<(Epoch, PeerMessage), W
 }
 
 fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireError> {
-    Ok(PeerMessage::Consensus(match message {
+    // The arms for consensus yield its message. All others return early.
+    let consensus = match message {
         peer_message::Message::Propose(propose) => Message::Propose {
             view: view("propose.view", propose.view)?,
             block: decode_block("propose.block", propose.block)?,
@@ -368,12 +373,14 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
         }
         peer_message::Message::Snapshots(snapshots) => {
             let kept = snapshots.kept.into_iter().map(|kept| decode_snapshot(Some(kept))).collect::<Result<_, _>>()?;
+            // An offer has the same wire message, and differs only in listing agreed snapshots.
             if !snapshots.agreed.is_empty() {
                 let agreed = snapshots.agreed.into_iter().map(|agreed| decode_snapshot(Some(agreed)));
                 return Ok(PeerMessage::Offer { kept, agreed: agreed.collect::<Result<_, _>>()? });
             }
             return Ok(PeerMessage::Snapshots { kept, wants_reply: snapshots.asks, wants_snapshot: snapshots.lacks });
         }
+        // Blocks are fetched with the wire messages for chunks.
         peer_message::Message::FetchChunk(fetch) if fetch.block_height > 0 => {
             let hash = digest("fetch_chunk.digest", &fetch.digest)?;
             return Ok(PeerMessage::FetchBlock { height: Height::new(fetch.block_height), hash });
@@ -388,19 +395,21 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
             return Ok(PeerMessage::Chunk { digest: digest("chunk.digest", &chunk.digest)?, bytes: chunk.bytes });
         }
         peer_message::Message::Digests(message) => {
-            let each = message.digests.chunks(32).map(|bytes| digest("digests.digests", bytes));
+            let digests = message.digests.chunks(32).map(|bytes| digest("digests.digests", bytes));
             return Ok(PeerMessage::Digests {
                 generation: message.round,
                 first: Height::new(message.first),
-                digests: each.collect::<Result<_, _>>()?,
+                digests: digests.collect::<Result<_, _>>()?,
                 acknowledged: (message.have_round, Height::new(message.have)),
             });
         }
         peer_message::Message::Space(space) => return Ok(PeerMessage::Space(decode_space(space))),
         peer_message::Message::Probe(v1::Probe { sent, echo, marker, lag, health }) => {
             let health = health.map(decode_health);
-            let [sent, marker] = [sent, marker].map(Moment::from_micros);
-            return Ok(PeerMessage::Probe(Probe { sent, echo: echo.map(Moment::from_micros), marker, lag, health }));
+            let sent = Moment::from_micros(sent);
+            let echo = echo.map(Moment::from_micros);
+            let marker = Moment::from_micros(marker);
+            return Ok(PeerMessage::Probe(Probe { sent, echo, marker, lag, health }));
         }
         peer_message::Message::Marker(v1::Marker { sent, padding }) => {
             return Ok(PeerMessage::Marker { sent: Moment::from_micros(sent), padding });
@@ -413,17 +422,17 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
         peer_message::Message::Writes(message) => {
             return Ok(PeerMessage::Writes { height: Height::new(message.height), writes: message.writes });
         }
-    }))
+    };
+    Ok(PeerMessage::Consensus(consensus))
 }
 
 fn decode_fetched(fetched: v1::Fetched) -> Result<Message, WireError> {
     let unknown = WireError::Unknown { field: "fetched.refusal", value: fetched.refusal };
     let blocks = match v1::FetchRefusal::try_from(fetched.refusal).map_err(|_| unknown)? {
-        v1::FetchRefusal::FetchOk => Ok(fetched
-            .blocks
-            .into_iter()
-            .map(|block| decode_block("fetched.blocks", block))
-            .collect::<Result<_, _>>()?),
+        v1::FetchRefusal::FetchOk => {
+            let decoded = fetched.blocks.into_iter().map(|block| decode_block("fetched.blocks", block));
+            Ok(decoded.collect::<Result<_, _>>()?)
+        }
         v1::FetchRefusal::FetchDiverged => Err(FetchRefusal::Diverged),
         v1::FetchRefusal::FetchNothing => Err(FetchRefusal::Nothing),
         v1::FetchRefusal::FetchForgotten => {
@@ -441,9 +450,11 @@ fn decode_block(field: &'static str, bytes: Bytes) -> Result<Block, WireError> {
 fn decode_result(result: Option<forward_reply::Result>, is_recalled: bool) -> Result<ForwardResult, WireError> {
     match result {
         None => Err(WireError::Missing { field: "forward_reply.result" }),
-        Some(forward_reply::Result::Outcome(outcome)) => Outcome::decode(outcome)
-            .map(if is_recalled { ForwardResult::Recalled } else { ForwardResult::Outcome })
-            .map_err(|error| WireError::Decode { field: "forward_reply.outcome", error }),
+        Some(forward_reply::Result::Outcome(bytes)) => {
+            let outcome =
+                Outcome::decode(bytes).map_err(|error| WireError::Decode { field: "forward_reply.outcome", error })?;
+            Ok(if is_recalled { ForwardResult::Recalled(outcome) } else { ForwardResult::Outcome(outcome) })
+        }
         Some(forward_reply::Result::Refusal(refusal)) => Ok(match (refusal.never_proposed, refusal.overloaded) {
             (false, _) => ForwardResult::Unknown,
             (true, false) => ForwardResult::NotLeader,

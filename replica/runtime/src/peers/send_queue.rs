@@ -1,4 +1,17 @@
 //! The bounded send queue for one peer. A message that does not fit is dropped and counted.
+//!
+//! Bulk messages wait in a list of their own, and leave only while no other message waits. Each list keeps its order:
+//!
+//! ```text
+//! pushed:    Forward 1, Propose, Chunk (256 KiB), Ack, Forward 2
+//!
+//! messages:  Propose, Ack
+//! bulk:      Forward 1, Chunk, Forward 2
+//!
+//! frames:    [Propose, Ack]  [Forward 1]  [Chunk]  [Forward 2]
+//! ```
+//!
+//! The chunk exceeds the target size of a frame of bulk messages, so it travels alone.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -22,8 +35,9 @@ const FRAME_BYTES: usize = 1 << 20;
 const BULK_BYTES: usize = 64 << 10;
 
 /// The send queue for one peer.
-pub(crate) struct Outbox {
-    queue: Mutex<Queue>,
+pub(crate) struct SendQueue {
+    state: Mutex<State>,
+    /// Wakes the stream when the queue stops being empty, or when a newer stream replaces it.
     filled: Notify,
     connected: Gauge,
     sent: Counter,
@@ -31,31 +45,33 @@ pub(crate) struct Outbox {
 }
 
 #[derive(Default)]
-struct Queue {
+struct State {
     /// The number of the stream that drains the queue. While it is `None`, nothing is queued.
     stream: Option<u64>,
     /// The boot count of the peer process at the other end of that stream.
     boot: u64,
+    /// The number of the latest stream that was attached, even if it has ended.
     last_stream: u64,
     messages: VecDeque<Outgoing>,
     /// Forwarded requests and frames, and snapshot chunks, which have a lower priority than consensus. Markers are here
     /// because they must overtake nothing.
     bulk: VecDeque<Outgoing>,
+    /// The size of the messages in both lists.
     bytes: usize,
     express: Option<Express>,
 }
 
-/// A stream's exclusive right to drain the queue. Dropping it disconnects the outbox, unless a newer stream has taken
-/// over.
+/// A stream's exclusive right to drain the queue. Dropping it disconnects the send queue, unless a newer stream has
+/// taken over.
 pub(crate) struct Drain<'a> {
-    outbox: &'a Outbox,
+    send_queue: &'a SendQueue,
     stream: u64,
 }
 
-impl Outbox {
+impl SendQueue {
     pub fn new(metrics: &crate::metrics::Metrics) -> Self {
-        Outbox {
-            queue: Mutex::default(),
+        SendQueue {
+            state: Mutex::default(),
             filled: Notify::new(),
             connected: metrics.peers_connected.clone(),
             sent: metrics.peer_sent.clone(),
@@ -63,8 +79,8 @@ impl Outbox {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Queues a message. Returns false if it was dropped.
@@ -74,18 +90,27 @@ impl Outbox {
         if queue.stream.is_none() {
             return false;
         }
+
+        // The lane counts only if it leads to the same process as the stream. If it is closed or full, an express
+        // message is queued like any other.
         let express = queue.express.as_ref().filter(|express| express.boot == queue.boot);
+        if outgoing.lane == Lane::Express
+            && let Some(express) = express
+            && express.send(&outgoing)
+        {
+            self.sent.inc();
+            return true;
+        }
         match outgoing.message {
-            _ if outgoing.lane == Lane::Express && express.is_some_and(|it| it.send(&outgoing)) => {
-                self.sent.inc();
-                return true;
-            }
             // A probe on this lane would measure nothing, and an earlier release would close the stream.
             PeerMessage::Probe(_) => return false,
+            // A peer without an express lane may be of such a release.
             PeerMessage::Marker { .. } if express.is_none() => return false,
             _ => {}
         }
-        if queue.len() >= MESSAGES_MAX || queue.bytes + size > BYTES_MAX {
+
+        let is_full = queue.len() >= MESSAGES_MAX || queue.bytes + size > BYTES_MAX;
+        if is_full {
             drop(queue);
             self.dropped.inc();
             return false;
@@ -101,9 +126,11 @@ impl Outbox {
             }
             _ => queue.messages.push_back(outgoing),
         }
-        let first = queue.len() == 1;
+
+        // The stream waits only if it has found the queue empty.
+        let was_empty = queue.len() == 1;
         drop(queue);
-        if first {
+        if was_empty {
             self.filled.notify_one();
         }
         true
@@ -136,8 +163,10 @@ impl Outbox {
             return None;
         }
         if queue.stream.is_none() {
+            assert_eq!(queue.len(), 0, "nothing is queued without a stream");
             self.connected.inc();
         }
+
         queue.boot = boot;
         queue.last_stream += 1;
         queue.stream = Some(queue.last_stream);
@@ -146,7 +175,7 @@ impl Outbox {
         drop(queue);
         // Wake the replaced stream so that it ends.
         self.filled.notify_waiters();
-        Some(Drain { outbox: self, stream })
+        Some(Drain { send_queue: self, stream })
     }
 }
 
@@ -155,16 +184,16 @@ impl Drain<'_> {
     /// method is cancel safe.
     pub async fn next(&self) -> Option<Vec<Outgoing>> {
         loop {
-            let filled = self.outbox.filled.notified();
+            let filled = self.send_queue.filled.notified();
             {
-                let mut queue = self.outbox.lock();
+                let mut queue = self.send_queue.lock();
                 if queue.stream != Some(self.stream) {
                     return None;
                 }
                 if queue.len() > 0 {
                     let messages = queue.take_frame();
                     drop(queue);
-                    self.outbox.sent.inc_by(messages.len() as u64);
+                    self.send_queue.sent.inc_by(messages.len() as u64);
                     return Some(messages);
                 }
             }
@@ -173,7 +202,7 @@ impl Drain<'_> {
     }
 }
 
-impl Queue {
+impl State {
     fn len(&self) -> usize {
         self.messages.len() + self.bulk.len()
     }
@@ -184,11 +213,10 @@ impl Queue {
         self.bytes = 0;
     }
 
+    /// Removes the messages of the next frame. A message that exceeds the target size gets a frame of its own.
     fn take_frame(&mut self) -> Vec<Outgoing> {
-        let (messages, limit) = match self.messages.is_empty() {
-            true => (&mut self.bulk, BULK_BYTES),
-            false => (&mut self.messages, FRAME_BYTES),
-        };
+        let (messages, limit) =
+            if self.messages.is_empty() { (&mut self.bulk, BULK_BYTES) } else { (&mut self.messages, FRAME_BYTES) };
         let mut bytes = 0;
         let mut count = 0;
         for message in messages.iter().take(limits::FRAME_PEER_MESSAGES_MAX) {
@@ -199,18 +227,21 @@ impl Queue {
             bytes += size;
             count += 1;
         }
+
+        let frame = messages.drain(..count).collect();
         self.bytes -= bytes;
-        messages.drain(..count).collect()
+        debug_assert_eq!(self.bytes == 0, self.len() == 0, "`bytes` counts exactly the queued messages");
+        frame
     }
 }
 
 impl Drop for Drain<'_> {
     fn drop(&mut self) {
-        let mut queue = self.outbox.lock();
+        let mut queue = self.send_queue.lock();
         if queue.stream == Some(self.stream) {
             queue.stream = None;
             queue.clear();
-            self.outbox.connected.dec();
+            self.send_queue.connected.dec();
         }
     }
 }
@@ -230,23 +261,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn disconnected_outbox_queues_nothing() {
+    async fn disconnected_queue_takes_nothing() {
         let metrics = Metrics::new();
-        let outbox = Outbox::new(&metrics);
-        outbox.push(message(1));
-        let drain = outbox.connect(1).expect("no other stream");
-        outbox.push(message(2));
+        let send_queue = SendQueue::new(&metrics);
+        send_queue.push(message(1));
+        let drain = send_queue.connect(1).expect("no other stream");
+        send_queue.push(message(2));
         assert_eq!(drain.next().await.expect("connected").len(), 1);
         assert_eq!(metrics.peer_dropped.get(), 0);
     }
 
     #[tokio::test]
-    async fn full_outbox_drops_and_counts() {
+    async fn full_queue_drops_and_counts() {
         let metrics = Metrics::new();
-        let outbox = Outbox::new(&metrics);
-        let drain = outbox.connect(1).expect("no other stream");
+        let send_queue = SendQueue::new(&metrics);
+        let drain = send_queue.connect(1).expect("no other stream");
         for _ in 0..60 {
-            outbox.push(message(1 << 20));
+            send_queue.push(message(1 << 20));
         }
         assert_eq!(metrics.peer_dropped.get(), 13, "47 of 60 fit into 48 MiB with their overhead");
         assert_eq!(drain.next().await.expect("connected").len(), 1, "a frame holds about 1 MiB");
@@ -254,16 +285,16 @@ mod tests {
 
     #[tokio::test]
     async fn forwarded_requests_and_chunks_have_lower_priority() {
-        let outbox = Outbox::new(&Metrics::new());
-        let drain = outbox.connect(1).expect("no other stream");
+        let send_queue = SendQueue::new(&Metrics::new());
+        let drain = send_queue.connect(1).expect("no other stream");
         let chunk = PeerMessage::Chunk { digest: lockstep_types::Digest::ZERO, bytes: Some(vec![0; 256 << 10].into()) };
         for _ in 0..5 {
-            outbox.push(message(50_000));
-            outbox.push(Outgoing { message: chunk.clone(), ..message(0) });
+            send_queue.push(message(50_000));
+            send_queue.push(Outgoing { message: chunk.clone(), ..message(0) });
         }
         let view = lockstep_types::View::new(1, Slot::new(2));
         let reply = PeerMessage::Consensus(Message::HeartbeatReply { view, round: 1 });
-        outbox.push(Outgoing::new(Slot::new(2), Epoch::FIRST, reply.clone()));
+        send_queue.push(Outgoing::new(Slot::new(2), Epoch::FIRST, reply.clone()));
         let frame = drain.next().await.expect("connected");
         assert!(frame.len() == 1 && frame[0].message == reply);
         let mut forwarded = 0;
@@ -276,20 +307,20 @@ mod tests {
 
     #[tokio::test]
     async fn express_message_takes_the_ordered_lane_only_if_there_is_no_other() {
-        let outbox = Outbox::new(&Metrics::new());
-        let drain = outbox.connect(2).expect("no other stream");
+        let send_queue = SendQueue::new(&Metrics::new());
+        let drain = send_queue.connect(2).expect("no other stream");
         let urgent = Outgoing { lane: Lane::Express, message: PeerMessage::ReadIndex { id: 1 }, ..message(0) };
         let marker = PeerMessage::Marker { sent: Default::default(), padding: Bytes::new() };
         let marker = Outgoing { message: marker, ..message(0) };
         let (responses, mut express) = tokio::sync::mpsc::channel(4);
 
-        outbox.set_express(Express::new(1, &responses));
-        assert!(!outbox.push(marker.clone()), "the peer's new process may be of an earlier release");
-        assert!(outbox.push(urgent.clone()));
+        send_queue.set_express(Express::new(1, &responses));
+        assert!(!send_queue.push(marker.clone()), "the peer's new process may be of an earlier release");
+        assert!(send_queue.push(urgent.clone()));
         assert_eq!(drain.next().await.expect("connected")[0].message, urgent.message);
 
-        outbox.set_express(Express::new(2, &responses));
-        assert!([message(1), marker.clone(), urgent].into_iter().all(|it| outbox.push(it)));
+        send_queue.set_express(Express::new(2, &responses));
+        assert!([message(1), marker.clone(), urgent].into_iter().all(|it| send_queue.push(it)));
         assert_eq!(express.try_recv().unwrap().unwrap().express.len(), 1);
         assert_eq!(drain.next().await.expect("connected")[1].message, marker.message, "a marker overtakes nothing");
     }
@@ -297,10 +328,10 @@ mod tests {
     #[tokio::test]
     async fn stream_to_restarted_peer_replaces_older_stream() {
         let metrics = Metrics::new();
-        let outbox = Outbox::new(&metrics);
-        let older = outbox.connect(1).expect("no other stream");
-        let newer = outbox.connect(2).expect("a later process of the same replica");
-        outbox.push(message(1));
+        let send_queue = SendQueue::new(&metrics);
+        let older = send_queue.connect(1).expect("no other stream");
+        let newer = send_queue.connect(2).expect("a later process of the same replica");
+        send_queue.push(message(1));
         assert!(older.next().await.is_none());
         drop(older);
         assert_eq!(newer.next().await.expect("still connected").len(), 1);
@@ -312,10 +343,10 @@ mod tests {
     #[tokio::test]
     async fn second_stream_to_same_process_is_refused() {
         let metrics = Metrics::new();
-        let outbox = Outbox::new(&metrics);
-        let first = outbox.connect(1).expect("no other stream");
-        assert!(outbox.connect(1).is_none(), "the same process at another address");
+        let send_queue = SendQueue::new(&metrics);
+        let first = send_queue.connect(1).expect("no other stream");
+        assert!(send_queue.connect(1).is_none(), "the same process at another address");
         drop(first);
-        assert!(outbox.connect(1).is_some());
+        assert!(send_queue.connect(1).is_some());
     }
 }
