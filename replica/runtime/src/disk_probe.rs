@@ -53,8 +53,10 @@ impl DiskProbe {
                 }
             }
         };
+
         // A full disk has its own warnings.
-        let error = result.err().filter(|it| !matches!(it.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded));
+        let error =
+            result.err().filter(|error| !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded));
         report(error.is_some());
         self.0.send_replace(error.and_then(|error| warn(format!("its disk failed a test write: {error}"))));
     }
@@ -62,41 +64,53 @@ impl DiskProbe {
 
 /// Probes the disk whenever the log has not grown for an interval, and until a warning has ended.
 pub(crate) async fn run(process: &Process) -> Infallible {
-    let (mut file, mut last_head) = (None::<File>, None);
+    let mut file = None;
+    let mut last_head = None;
     loop {
         sleep(INTERVAL).await;
         let Some(head) = process.last_status().map(|status| status.head) else { continue };
-        if last_head.replace(head).is_some_and(|last| last != head) && process.disk_probe.warning().is_none() {
+        let has_log_grown = last_head.is_some_and(|last| last != head);
+        last_head = Some(head);
+        if has_log_grown && process.disk_probe.warning().is_none() {
             continue;
         }
-        let write = async {
-            if file.is_none() {
-                let disk = Arc::clone(&process.disk);
-                file = match blocking(move || disk.occupy(0)).await {
-                    // Neither a lack of descriptors nor a race for the temporary name says anything about the disk.
-                    Err(error)
-                        if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE | Errno::NOENT)) =>
-                    {
-                        None
-                    }
-                    created => Some(created?),
-                };
-            }
-            let Some(open) = file.take() else { return Ok(()) };
-            // A file whose write has failed may stay unusable, so the next probe then creates another.
-            file = Some(
-                blocking(move || open.write_all_at(&[1], 0).and_then(|()| open.sync_data()).map(|()| open)).await?,
-            );
-            Ok(())
-        };
+
         let report = |has_failed| {
             if let Some(running) = process.running() {
                 // The core loop may have stopped already.
                 let _ = running.core.control.send(Control::DiskTested { has_failed });
             }
         };
-        process.disk_probe.observe(write, report).await;
+        process.disk_probe.observe(test_write(process, &mut file), report).await;
     }
+}
+
+/// Overwrites and syncs one byte of the probe's file. `kept` holds that file from one successful probe to the next.
+async fn test_write(process: &Process, kept: &mut Option<File>) -> io::Result<()> {
+    // A file whose write has failed may stay unusable, so it is put back only after a success.
+    let file = match kept.take() {
+        Some(file) => file,
+        None => {
+            let disk = Arc::clone(&process.disk);
+            match blocking(move || disk.occupy(0)).await {
+                Ok(file) => file,
+                Err(error) if is_unrelated_to_disk(&error) => return Ok(()),
+                Err(error) => return Err(error),
+            }
+        }
+    };
+    let write = move || -> io::Result<File> {
+        file.write_all_at(&[1], 0)?;
+        file.sync_data()?;
+        Ok(file)
+    };
+    *kept = Some(blocking(write).await?);
+    Ok(())
+}
+
+/// Neither a lack of descriptors nor a race for the temporary name says anything about the disk.
+fn is_unrelated_to_disk(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOENT))
 }
 
 #[cfg(test)]

@@ -22,7 +22,8 @@ pub(crate) fn start<D: Disk>(
     let thread = thread::Builder::new().name("snapshots".to_owned()).spawn(move || {
         let _guard = ExitOnPanic;
         while let Ok(job) = queue.recv() {
-            if done.send(Control::Job(job.run(&*disk))).is_err() {
+            let result = job.run(&*disk);
+            if done.send(Control::Job(result)).is_err() {
                 return;
             }
         }

@@ -48,14 +48,19 @@ impl OwnKey {
 pub(crate) fn open(dir: &Path, model: FaultModel) -> Result<(Arc<FileDisk>, OwnKey, Identity), RunError> {
     let mut disk = FileDisk::open(dir)?;
     let key = if model == FaultModel::Byzantine { load(&mut disk)? } else { OwnKey::None };
-    let id = key.get().map_or_else(rand::random, |key| *key.public_key().replica_id().as_bytes());
+    let id = match key.get() {
+        Some(key) => *key.public_key().replica_id().as_bytes(),
+        None => rand::random(),
+    };
     let identity = Identity::start(&disk, id)?;
     Ok((Arc::new(disk), key, identity))
 }
 
+/// Loads or creates the key of a Byzantine replica, unless the replica was removed.
 fn load(disk: &mut FileDisk) -> Result<OwnKey, RunError> {
-    if disk.len(REMOVED_FILE).is_ok() {
-        // The previous process may have stopped between the two steps.
+    let is_removed = disk.len(REMOVED_FILE).is_ok();
+    if is_removed {
+        // The previous process may have stopped after it wrote the marker and before it destroyed the key.
         key::destroy(&*disk).map_err(system("destroy the key of this removed replica"))?;
         return Ok(OwnKey::Destroyed);
     }
@@ -64,7 +69,8 @@ fn load(disk: &mut FileDisk) -> Result<OwnKey, RunError> {
             tracing::warn!(%file, %error, "failed to restrict the permissions of the key");
         }
     }
-    Ok(OwnKey::Present(Arc::new(key::load_or_create(&*disk, SecretKey::generate())?)))
+    let key = key::load_or_create(&*disk, SecretKey::generate())?;
+    Ok(OwnKey::Present(Arc::new(key)))
 }
 
 /// Waits until a certified membership change has removed this replica, and then destroys its key files.
@@ -76,10 +82,14 @@ pub(crate) async fn destroy_when_removed(process: Arc<Process>, disk: Arc<FileDi
     if running.core.status.clone().wait_for(is_removed).await.is_err() {
         return;
     }
+
     loop {
         let disk = Arc::clone(&disk);
         match blocking(move || destroy(&disk)).await {
-            Ok(()) => return tracing::info!("this replica was removed from the service; destroyed its key"),
+            Ok(()) => {
+                tracing::info!("this replica was removed from the service; destroyed its key");
+                return;
+            }
             Err(error) => tracing::error!(%error, "failed to destroy the key of this removed replica; retrying"),
         }
         tokio::time::sleep(RETRY_INTERVAL).await;

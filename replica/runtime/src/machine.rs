@@ -24,12 +24,14 @@ pub(crate) fn create(
         MachineKind::Wasm => {
             // Code that exhausts the compiler's memory must end the compiler, and not this replica.
             let options = Options::default().with_compiler(Compiler::ChildProcess);
-            let machine = WasmMachine::new(match &args.shared_code_dir {
+            let options = match &args.shared_code_dir {
                 Some(directory) => options.with_shared_directory(directory),
                 None => options.with_directory(&args.data_dir),
-            });
-            let (metrics, orders_queries) = (Arc::clone(metrics), genesis.fault_model == FaultModel::Byzantine);
-            (Arc::new(Measured { machine: machine.clone(), metrics, orders_queries }), Some(machine))
+            };
+            let machine = WasmMachine::new(options);
+            let orders_queries = genesis.fault_model == FaultModel::Byzantine;
+            let measured = Measured { machine: machine.clone(), metrics: Arc::clone(metrics), orders_queries };
+            (Arc::new(measured), Some(machine))
         }
     })
 }

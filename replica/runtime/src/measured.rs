@@ -53,6 +53,7 @@ struct MeasuredInstance {
 }
 
 impl MeasuredInstance {
+    /// Makes a call, and counts and times it unless it replays one that an earlier process has counted.
     fn measure<T>(
         &mut self,
         kind: CallKind,
@@ -60,31 +61,37 @@ impl MeasuredInstance {
         context: &Context,
         call: impl FnOnce(&mut dyn Instance) -> T,
     ) -> T {
-        let is_new = self.metrics.routes.is_new(context.height) || (kind == CallKind::Query && !self.orders_queries);
-        self.last = self.table.find(kind, request).filter(|_| is_new).cloned();
+        let is_outside_log = kind == CallKind::Query && !self.orders_queries;
+        let is_new = self.metrics.routes.is_new(context.height) || is_outside_log;
+        let series = self.table.find(kind, request);
+        self.last = if is_new { series.cloned() } else { None };
+
         let started = Instant::now();
         let result = call(&mut *self.instance);
-        self.last.iter().for_each(|series| series.observe(started.elapsed()));
+        if let Some(series) = &self.last {
+            series.observe(started.elapsed());
+        }
         result
     }
 }
 
 impl Instance for MeasuredInstance {
     fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
-        self.measure(CallKind::Call, request, context, |it| it.apply(context, request, transaction))
+        self.measure(CallKind::Call, request, context, |instance| instance.apply(context, request, transaction))
     }
 
     fn query(&mut self, context: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure> {
-        let result = self.measure(CallKind::Query, request, context, |it| it.query(context, request, store));
+        let result =
+            self.measure(CallKind::Query, request, context, |instance| instance.query(context, request, store));
         result.inspect_err(|failure| self.on_failure(failure))
     }
 
     fn on_timer(&mut self, context: &Context, name: &[u8], transaction: &mut Transaction) -> Result<(), Failure> {
-        self.measure(CallKind::Timer, &[], context, |it| it.on_timer(context, name, transaction))
+        self.measure(CallKind::Timer, &[], context, |instance| instance.on_timer(context, name, transaction))
     }
 
     fn migrate(&mut self, context: &Context, transaction: &mut Transaction) -> Result<(), Failure> {
-        self.measure(CallKind::Migration, &[], context, |it| it.migrate(context, transaction))
+        self.measure(CallKind::Migration, &[], context, |instance| instance.migrate(context, transaction))
     }
 
     fn on_answer(
@@ -94,7 +101,7 @@ impl Instance for MeasuredInstance {
         tag: &[u8],
         transaction: &mut Transaction,
     ) -> Result<(), Failure> {
-        self.measure(CallKind::Answer, &[], context, |it| it.on_answer(context, answer, tag, transaction))
+        self.measure(CallKind::Answer, &[], context, |instance| instance.on_answer(context, answer, tag, transaction))
     }
 
     fn backfill(
@@ -104,7 +111,7 @@ impl Instance for MeasuredInstance {
         entry: Option<Entry<'_>>,
         transaction: &mut Transaction,
     ) -> Result<(), Failure> {
-        self.measure(CallKind::Backfill, &[], context, |it| it.backfill(context, name, entry, transaction))
+        self.measure(CallKind::Backfill, &[], context, |instance| instance.backfill(context, name, entry, transaction))
     }
 
     fn repair(&mut self, context: &Context, repair: &Repair, transaction: &mut Transaction) -> Result<Bytes, Failure> {

@@ -12,14 +12,17 @@ pub(crate) fn guess(args: &Args, port: u16) -> String {
     if let Some((host, _)) = args.advertise_peer.as_deref().and_then(|address| address.rsplit_once(':')) {
         return format!("{host}:{port}");
     }
-    let listening = Some(args.peer_listen.ip()).filter(|ip| !ip.is_unspecified());
-    match listening.or_else(|| args.peers.iter().find_map(|peer| source_toward(peer.parse().ok()?))) {
-        Some(ip) => SocketAddr::new(ip, port).to_string(),
-        None => {
-            let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
-            format!("{}:{port}", name.as_deref().map_or("localhost", str::trim))
-        }
+    if !args.peer_listen.ip().is_unspecified() {
+        return SocketAddr::new(args.peer_listen.ip(), port).to_string();
     }
+    // Only the peers that are listed by IP address count.
+    let mut peers = args.peers.iter().filter_map(|peer| peer.parse().ok());
+    if let Some(ip) = peers.find_map(source_toward) {
+        return SocketAddr::new(ip, port).to_string();
+    }
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
+    let host = name.as_deref().map_or("localhost", str::trim);
+    format!("{host}:{port}")
 }
 
 /// Returns the address from which this host would connect to a destination.

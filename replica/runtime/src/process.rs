@@ -77,7 +77,7 @@ pub(crate) struct Running {
 }
 
 /// The reasons for which the process must exit.
-pub(crate) struct Endings {
+pub(crate) struct ExitReasons {
     pub failures: mpsc::Receiver<RunError>,
     pub retirements: mpsc::UnboundedReceiver<String>,
 }
@@ -92,7 +92,7 @@ impl Process {
         tls: Option<Arc<Tls>>,
         core_runtime: Handle,
         clients: ClientInlet,
-    ) -> (Arc<Self>, Endings) {
+    ) -> (Arc<Self>, ExitReasons) {
         let (fatal, failures) = mpsc::channel(1);
         let (retiring, retirements) = mpsc::unbounded_channel();
         let process = Process {
@@ -116,19 +116,23 @@ impl Process {
             clients: Some(clients).into(),
             args,
         };
-        (Arc::new(process), Endings { failures, retirements })
+        (Arc::new(process), ExitReasons { failures, retirements })
     }
 
     /// Starts the engine if the data directory already belongs to a service.
     pub async fn resume(self: Arc<Self>) {
         let identity = self.identity.lock().await;
         if let Err(error) = identity.check_not_retired() {
-            return tracing::error!(%error, "replica is retired");
+            tracing::error!(%error, "replica is retired");
+            return;
         }
         match &identity.genesis {
             None => tracing::info!("waiting for a genesis"),
             Some(_) if self.key.is_destroyed() => tracing::warn!("replica was removed from its service"),
-            Some(_) => self.fail_on_error(self.start_engine(&identity).await).await,
+            Some(_) => {
+                let started = self.start_engine(&identity).await;
+                self.fail_on_error(started).await;
+            }
         }
     }
 
@@ -139,8 +143,10 @@ impl Process {
 
     /// Explains to a caller why [`Self::running`] is `None`.
     pub fn not_running_reason(&self) -> &'static str {
+        if self.key.is_destroyed() {
+            return "this replica was permanently removed from its service";
+        }
         match (&self.startup_identity.retired, &self.startup_identity.genesis) {
-            _ if self.key.is_destroyed() => "this replica was permanently removed from its service",
             (Some(_), _) => "this replica is retired because its data was rolled back",
             (None, Some(_)) => "this replica is starting and still loading its data",
             (None, None) => "this replica has no genesis yet",
@@ -199,10 +205,14 @@ impl Process {
             let disk = Arc::clone(&process.disk);
             let mut next = identity.clone();
             let (result, next) = blocking(move || (update(&mut next, &disk), next)).await;
+            debug_assert_eq!(next.replica, process.startup_identity.replica, "the replica id never changes");
+            debug_assert_eq!(next.boot, process.startup_identity.boot, "the boot count changes only at startup");
             *identity = next;
+
             let created = result?;
             if process.running().is_none() && !process.key.is_destroyed() {
-                process.fail_on_error(process.start_engine(&identity).await).await;
+                let started = process.start_engine(&identity).await;
+                process.fail_on_error(started).await;
             }
             Ok(created)
         });
@@ -226,14 +236,15 @@ impl Process {
 
     /// Opens the log, then starts the core loop and the worker threads. The caller holds the identity lock.
     async fn start_engine(&self, identity: &Identity) -> Result<(), RunError> {
-        let no_member = StartError::NotMember { replica: identity.replica };
         let (Some(genesis), Some(slot)) = (identity.genesis.clone(), identity.slot) else {
-            return Err(no_member.into());
+            return Err(StartError::NotMember { replica: identity.replica }.into());
         };
+
         let segment_bytes = crate::resources::segment_bytes(self.args.segment_bytes, self.disk.size().ok());
         let wal = lockstep_wal::Options { segment_bytes };
         let snapshots = self.args.snapshots();
         let kind: MachineKind = genesis.machine.parse().map_err(StartError::from)?;
+
         let mut client = self.args.client_address(self.client_port);
         if client.is_empty() && kind == MachineKind::Etcd {
             client = crate::own_address::guess(&self.args, self.client_port.port());
@@ -243,65 +254,61 @@ impl Process {
         if let (Some(tls), MachineKind::Etcd) = (&self.tls, kind) {
             tls.admit_etcd_clients(self.args.etcd_guests());
         }
+
         let (machine, wasm) = machine::create(&genesis, &self.args, &self.metrics)?;
-        let (machine, for_tasks) = (Some(machine), wasm.clone());
-        let (consensus, signer) = (self.args.consensus(), self.key.get().map(|key| Arc::clone(key) as Arc<dyn Signer>));
+        let signer = self.key.get().map(|key| Arc::clone(key) as Arc<dyn Signer>);
         // etcd's clients wait for the state of the replica that they are connected to.
         let announces_commits = kind == MachineKind::Etcd;
         let options = EngineOptions {
-            consensus,
+            consensus: self.args.consensus(),
             wal,
             snapshots,
-            machine,
+            machine: Some(machine),
             signer,
             announces_commits,
             spill: spill_options(self.args.spill_bytes),
             read_threads: crate::task_runner::read_threads(),
             ..EngineOptions::default()
         };
-        let (disk, copy, clock) = (Arc::clone(&self.disk), identity.clone(), self.clock);
-        let (metrics, max_queued_bytes) = (Arc::clone(&self.metrics), self.args.max_queued_bytes);
-        let (retire, own_genesis, runtime) = (self.retiring.clone(), genesis.clone(), self.core_runtime.clone());
+
         // Without the queue, the engine has started already, or it has failed to and the process is exiting.
         let Some(clients) = self.clients.lock().unwrap_or_else(PoisonError::into_inner).take() else { return Ok(()) };
         let conduct = Conduct::of(&self.args, self.key.get(), identity)?;
+
+        // Opening the log reads the disk, so it runs on another thread, which needs copies of these values.
+        let disk = Arc::clone(&self.disk);
+        let own_identity = identity.clone();
+        let clock = self.clock;
+        let metrics = Arc::clone(&self.metrics);
+        let max_queued_bytes = self.args.max_queued_bytes;
+        let retire = self.retiring.clone();
+        let own_genesis = genesis.clone();
+        let runtime = self.core_runtime.clone();
+        let wasm_for_tasks = wasm.clone();
         let (peers, core, threads) = blocking(move || {
             let _guard = ExitOnPanic;
             KeyValueWithFaults::name_this_process(slot.to_string());
-            let engine = Engine::start(Arc::clone(&disk), &copy, options, clock.now())?;
+            let engine = Engine::start(Arc::clone(&disk), &own_identity, options, clock.now())?;
             disk.started();
             let status = engine.status(clock.now());
             tracing::info!(service = %own_genesis.service, slot = %status.slot, head = %status.head, "opened the log");
-            if let Some(torn) = engine.torn_tail() {
-                metrics.torn_writes.inc();
-                tracing::warn!(detail = %torn, "truncated a torn write at the end of the log");
-            }
-            if engine.is_recovering() {
-                metrics.observe_damaged_log();
-                tracing::warn!("the log was damaged; not voting until the missing blocks are fetched from peers");
-            }
-            core::rollback::log_changes(&Default::default(), &status.rollback);
-            if let Some(error) = &status.snapshots.last_error {
-                tracing::warn!(%error, "snapshot or storage operation failed");
-            }
-            if let Some(divergence) = &status.divergence {
-                core::log_divergence(divergence);
-            }
-            let me = (copy.replica, slot, engine.boot_report());
+            report_startup_findings(&engine, &status, &metrics);
+
+            let me = (own_identity.replica, slot, engine.boot_report());
             let first = own_genesis.configuration();
             let admission = Admission::new(own_genesis.service, engine.history());
             let peers =
                 Arc::new(Peers::new(own_genesis.service, me, first, addresses, admission, Arc::clone(&metrics)));
             peers.raise_level(status.feature_level);
-            let others = Arc::clone(&peers);
+
             let parts = CoreParts {
                 engine,
                 conduct,
-                wasm: for_tasks,
+                wasm: wasm_for_tasks,
                 inspector: Inspector::new(kind == MachineKind::Etcd),
                 disk,
                 clock,
-                peers: others,
+                peers: Arc::clone(&peers),
                 metrics,
                 max_queued_bytes,
                 clients,
@@ -311,13 +318,14 @@ impl Process {
             Ok::<_, RunError>((peers, core, threads))
         })
         .await?;
+
         let threads = std::sync::Mutex::new(Some(threads));
-        let verifier = peers.byzantine().map(|it| Arc::clone(&it.verifier));
+        let verifier = peers.byzantine().map(|byzantine| Arc::clone(&byzantine.verifier));
         let shared =
             replica::Running::new(genesis, kind, core.published.clone(), verifier).map_err(system("start a thread"))?;
         self.metrics.set_identity(shared.genesis.service, slot, identity.replica);
-        // The identity lock prevents a concurrent start, so this cannot fail.
-        let _ = self.running.set(Running { core, peers, shared, wasm, threads });
+        let is_first_start = self.running.set(Running { core, peers, shared, wasm, threads }).is_ok();
+        assert!(is_first_start, "only the start that has taken the queue of the clients gets this far");
         self.started.send_replace(true);
         Ok(())
     }
@@ -338,7 +346,8 @@ impl Process {
     /// Records the retirement in the identity, so that later starts report it. Returns the error to exit with.
     pub async fn record_retirement(&self, reason: String) -> RunError {
         let mut identity = self.identity.lock().await;
-        let (mut next, disk) = (identity.clone(), Arc::clone(&self.disk));
+        let mut next = identity.clone();
+        let disk = Arc::clone(&self.disk);
         let recorded = blocking(move || next.retire(reason, &*disk).map(|()| next)).await;
         match recorded {
             Ok(retired) => {
@@ -361,6 +370,25 @@ impl Process {
     }
 }
 
+/// Logs and counts the damage and the other trouble that the engine has found while it opened the data directory.
+fn report_startup_findings(engine: &Engine<FileDisk>, status: &Status, metrics: &Metrics) {
+    if let Some(torn) = engine.torn_tail() {
+        metrics.torn_writes.inc();
+        tracing::warn!(detail = %torn, "truncated a torn write at the end of the log");
+    }
+    if engine.is_recovering() {
+        metrics.observe_damaged_log();
+        tracing::warn!("the log was damaged; not voting until the missing blocks are fetched from peers");
+    }
+    core::rollback::log_changes(&Default::default(), &status.rollback);
+    if let Some(error) = &status.snapshots.last_error {
+        tracing::warn!(%error, "snapshot or storage operation failed");
+    }
+    if let Some(divergence) = &status.divergence {
+        core::log_divergence(divergence);
+    }
+}
+
 /// Requests a leadership transfer until another replica leads, and returns that replica's slot. It retries because an
 /// attempt can come before the target is ready.
 pub(crate) async fn hand_over(running: &Running, target: Option<Slot>) -> Slot {
@@ -370,8 +398,8 @@ pub(crate) async fn hand_over(running: &Running, target: Option<Slot>) -> Slot {
     loop {
         // If the core loop has stopped, the process is exiting anyway.
         let _ = running.core.control.send(Control::HandOver(target));
-        let other = status.wait_for(|status| status.leader.is_some_and(|leader| leader != own_slot));
-        if let Ok(Ok(status)) = timeout(RETRY_INTERVAL, other).await
+        let other_leads = status.wait_for(|status| status.leader.is_some_and(|leader| leader != own_slot));
+        if let Ok(Ok(status)) = timeout(RETRY_INTERVAL, other_leads).await
             && let Some(leader) = status.leader
         {
             return leader;
@@ -379,6 +407,7 @@ pub(crate) async fn hand_over(running: &Running, target: Option<Slot>) -> Slot {
     }
 }
 
+/// Returns the limits above which the state is read from the volume. `for_tests` is the value of `--spill-bytes`.
 fn spill_options(for_tests: Option<u32>) -> SpillOptions {
     let Some(bytes) = for_tests else { return SpillOptions::within(lockstep_wasm::usable_memory()) };
     let sizes = VolumeSizes { cache: bytes as usize, ..VolumeSizes::default() };

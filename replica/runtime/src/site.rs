@@ -1,7 +1,7 @@
 //! The statement that the operator makes about this replica's site.
 //!
-//! The operators of different clusters cannot read each other's resources, but each reaches all replicas. A replica only
-//! holds the statement for them, and does not act on it.
+//! The operators of different clusters cannot read each other's resources, but each reaches all replicas. A replica
+//! only holds the statement for them, and does not act on it.
 
 use std::sync::{Mutex, PoisonError};
 

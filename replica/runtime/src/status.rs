@@ -28,10 +28,13 @@ pub(crate) async fn of_process(process: &Process, shows_keys: bool) -> StatusRep
     report
 }
 
+/// Returns a fresh summary, with the usage and the members and their known addresses.
 pub(crate) async fn overview(process: &Process, running: &Running) -> Overview {
-    let (status, args) = (running.core.fresh_status().await, &process.args);
+    let status = running.core.fresh_status().await;
+    let args = &process.args;
     let member = |&engine::MemberStatus { slot, replica, votes, .. }| {
-        let client_address = running.peers.locate(slot).map(|it| it.address).filter(|address| !address.is_empty());
+        let client_address =
+            running.peers.locate(slot).map(|member| member.address).filter(|address| !address.is_empty());
         let peer_address = if replica == process.startup_identity.replica {
             Some(args.advertise_peer.clone().unwrap_or_else(|| args.peer_listen.to_string()))
         } else {
@@ -95,7 +98,8 @@ async fn status_of(process: &Process, running: &Running, base: ReplicaStatus, sh
     let status = redacted(running.core.fresh_status().await, shows_keys);
     let time = status.time;
     // The size and the quota of an old state would mislead. A low disk may be the reason why the rebuild lasts.
-    let usage = (!status.is_rebuilding || status.usage.disk_low).then(|| usage(&status));
+    let shows_usage = !status.is_rebuilding || status.usage.disk_low;
+    let usage = if shows_usage { Some(usage(&status)) } else { None };
     let byzantine = status.byzantine.as_ref().map(|byzantine| v1::ByzantineStatus {
         round: byzantine.round,
         evidence: byzantine.evidence.iter().map(Encoding::encode).collect(),
@@ -105,6 +109,7 @@ async fn status_of(process: &Process, running: &Running, base: ReplicaStatus, sh
     } else {
         (status.not_ready_code, status.not_ready)
     };
+
     let status = ReplicaStatus {
         service: Some(running.shared.genesis.service),
         role: match status.role {
@@ -145,12 +150,13 @@ async fn status_of(process: &Process, running: &Running, base: ReplicaStatus, sh
         divergence: status.divergence.map(divergence),
         ..base
     };
+
     let mut report = StatusReport::new(status, code);
     report.time = Some(time);
     report.usage = usage;
     report.byzantine = byzantine;
     report.timer_failure = running.core.timer_failure.get();
-    report.outbox = running.core.published.outbox_status().filter(|it| *it != Default::default());
+    report.outbox = running.core.published.outbox_status().filter(|outbox| *outbox != Default::default());
     report.machine = running.core.published.view().map(|view| view.status().clone());
     report
 }
@@ -198,14 +204,22 @@ fn usage(status: &engine::Status) -> Usage {
     usage.quota_automatic = status.usage.quota_automatic;
     usage.capacity_bytes = status.usage.capacity_bytes;
     usage.on_disk = Some(status.spill.has_spilled);
-    let (tables, retention) = (&status.symptoms.tables, usage.retention.insert(Default::default()));
+
+    let tables = &status.symptoms.tables;
+    let retention = usage.retention.insert(Default::default());
     retention.periods = tables.periods;
     retention.oldest_key_seconds = tables.keys.age.map(|age| age / 1_000_000);
     retention.oldest_event_seconds = tables.events.age.map(|age| age / 1_000_000);
+
     usage.disk_low = status.usage.disk_low;
-    usage.memory_bytes = status.usage.resources.and_then(|it| it.memory_bytes).or_else(lockstep_wasm::memory_limit);
-    if let Some(resources) = status.usage.resources.filter(|resources| resources.disk_total_bytes > 0) {
-        (usage.disk_free_bytes, usage.disk_total_bytes) = (resources.disk_free_bytes, resources.disk_total_bytes);
+    let measured_memory = status.usage.resources.and_then(|resources| resources.memory_bytes);
+    usage.memory_bytes = measured_memory.or_else(lockstep_wasm::memory_limit);
+    // Some file systems report no size.
+    if let Some(resources) = status.usage.resources
+        && resources.disk_total_bytes > 0
+    {
+        usage.disk_free_bytes = resources.disk_free_bytes;
+        usage.disk_total_bytes = resources.disk_total_bytes;
     }
     usage
 }

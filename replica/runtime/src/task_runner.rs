@@ -1,7 +1,7 @@
-//! The threads `execution` and `queries`, which run the state machine beside consensus.
+//! The threads `execution` and `queries`, which run the state machine in parallel with consensus.
 
 use std::num::NonZeroUsize;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -19,7 +19,8 @@ const BUILT_IN_STACK_BYTES: usize = 2 << 20;
 /// The time without a task after which a thread frees the machine's spare instances. One for queries then ends.
 const IDLE_TIME: Duration = Duration::from_secs(5);
 
-/// Returns the number of tasks of reads that may run at a time. Even on one core, a slow query must not hold up the rest.
+/// Returns the number of tasks of reads that may run at a time. Even on one core, a slow query must not hold up the
+/// rest.
 pub(crate) fn read_threads() -> usize {
     thread::available_parallelism().map_or(1, NonZeroUsize::get).max(2)
 }
@@ -43,11 +44,14 @@ struct Setup {
     metrics: Arc<Metrics>,
 }
 
+/// The handle of one thread.
 struct Runner {
     tasks: Sender<Task>,
     state: SharedState,
 }
 
+/// The state of a thread for reads. The core thread may claim an idle thread at the moment at which it decides to end.
+/// Only one of the two succeeds in leaving `Idle`, so no task goes to a thread that has ended.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum State {
     #[default]
@@ -88,22 +92,40 @@ impl TaskRunners {
         Ok(TaskRunners { setup, blocks, reads: Vec::new(), is_small })
     }
 
+    /// Hands the engine's tasks to the threads. Each result returns as [`Control::Executed`].
     pub fn run(&mut self, blocks: Option<Task>, reads: Vec<Task>) {
-        blocks.into_iter().for_each(|task| self.blocks.run(task));
-        reads.into_iter().for_each(|task| self.claim_reader().run(task));
+        if let Some(task) = blocks {
+            self.blocks.run(task);
+        }
+        for task in reads {
+            self.claim_reader().run(task);
+        }
     }
 
     /// Returns a thread for reads, or that for blocks if none can start.
     fn claim_reader(&mut self) -> &Runner {
         self.reads.retain(|runner| *runner.state.lock() != State::Ended);
         let claim = |runner: &Runner| runner.state.leave_idle(State::Busy);
-        let position = self.reads.iter().position(claim).unwrap_or(self.reads.len());
-        if position == self.reads.len() && !self.is_small {
-            let started = Runner::start("queries", self.setup.clone(), true);
-            let started = started.inspect_err(|error| tracing::warn!(%error, "cannot start a thread for queries"));
-            self.reads.extend(started.ok().filter(claim));
+        if let Some(position) = self.reads.iter().position(claim) {
+            return &self.reads[position];
         }
-        self.reads.get(position).unwrap_or(&self.blocks)
+        if self.is_small {
+            return &self.blocks;
+        }
+
+        let runner = match Runner::start("queries", self.setup.clone(), true) {
+            Ok(runner) => runner,
+            Err(error) => {
+                tracing::warn!(%error, "cannot start a thread for queries");
+                return &self.blocks;
+            }
+        };
+        // The new thread has ended already if this one has been suspended for `IDLE_TIME`.
+        if !claim(&runner) {
+            return &self.blocks;
+        }
+        self.reads.push(runner);
+        self.reads.last().expect("a runner was just added")
     }
 }
 
@@ -111,10 +133,12 @@ impl Runner {
     /// Starts a thread. Shutdown does not wait for it: a task writes no files, and a restart executes its blocks again.
     fn start(name: &str, setup: Setup, may_end: bool) -> io::Result<Runner> {
         let stack_bytes = if setup.wasm.is_some() { lockstep_wasm::STACK_BYTES } else { BUILT_IN_STACK_BYTES };
-        let ((tasks, queue), state) = (channel(), SharedState::default());
+        let (tasks, queue) = channel();
+        let state = SharedState::default();
         let runner = Runner { tasks, state: state.clone() };
         let thread = thread::Builder::new().name(name.to_owned()).stack_size(stack_bytes);
-        thread.spawn(move || serve(&setup, &queue, &state, may_end)).map(|_| runner)
+        thread.spawn(move || serve(&setup, &queue, &state, may_end))?;
+        Ok(runner)
     }
 
     fn run(&self, task: Task) {
@@ -122,22 +146,38 @@ impl Runner {
     }
 }
 
-fn serve(Setup { wasm, done, metrics }: &Setup, queue: &Receiver<Task>, state: &SharedState, may_end: bool) {
+/// The main loop of a thread.
+fn serve(setup: &Setup, queue: &Receiver<Task>, state: &SharedState, may_end: bool) {
     let _guard = ExitOnPanic;
-    let rest = |error: RecvTimeoutError| {
-        wasm.iter().for_each(WasmMachine::release_instances);
-        if may_end && state.leave_idle(State::Ended) { Err(error) } else { Ok(queue.recv()?) }
-    };
-    while let Ok(task) = queue.recv_timeout(IDLE_TIME).or_else(rest) {
+    let Setup { wasm, done, metrics } = setup;
+    while let Some(task) = next_task(wasm.as_ref(), queue, state, may_end) {
         let started = Instant::now();
         let result = task.run();
         metrics.machine.task_seconds.observe(started.elapsed().as_secs_f64());
+
         // This precedes the result, so there are never more threads than the engine allows tasks.
         *state.lock() = State::Idle;
         if done.send(Control::Executed(result)).is_err() {
             return;
         }
         // The replies are on their way meanwhile.
-        wasm.iter().for_each(WasmMachine::prepare_instances);
+        if let Some(wasm) = wasm {
+            wasm.prepare_instances();
+        }
     }
+}
+
+/// Waits for a task, and frees the spare instances if that takes [`IDLE_TIME`]. Returns `None` if the thread must end.
+fn next_task(wasm: Option<&WasmMachine>, queue: &Receiver<Task>, state: &SharedState, may_end: bool) -> Option<Task> {
+    if let Ok(task) = queue.recv_timeout(IDLE_TIME) {
+        return Some(task);
+    }
+    if let Some(wasm) = wasm {
+        wasm.release_instances();
+    }
+    // A thread that the core thread has just claimed is not idle, and must wait for its task.
+    if may_end && state.leave_idle(State::Ended) {
+        return None;
+    }
+    queue.recv().ok()
 }

@@ -131,7 +131,10 @@ fn session_id(command: &Bytes) -> Option<String> {
 fn caller_id(reply: &ReplyTo, token: Token) -> String {
     match reply {
         ReplyTo::Stream { sink, id } => format!("c{}#{id}", sink.number),
-        ReplyTo::Call(call) => call.id.as_deref().map_or_else(|| format!("u{}", token.0), str::to_owned),
+        ReplyTo::Call(call) => match call.id.as_deref() {
+            Some(id) => id.to_owned(),
+            None => format!("u{}", token.0),
+        },
     }
 }
 

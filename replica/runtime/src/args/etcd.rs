@@ -36,7 +36,9 @@ pub(super) fn retention(text: &str) -> Result<Retention, String> {
 }
 
 fn duration(text: &str) -> Option<Duration> {
-    Duration::try_from(text.parse::<SignedDuration>().ok()?).ok().filter(|time| *time <= TIME_MAX)
+    let signed: SignedDuration = text.parse().ok()?;
+    let time = Duration::try_from(signed).ok()?;
+    if time <= TIME_MAX { Some(time) } else { None }
 }
 
 #[cfg(test)]

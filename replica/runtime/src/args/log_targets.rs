@@ -31,9 +31,14 @@ pub(super) fn expand(filter: &str) -> String {
     let mut expanded = String::new();
     for (name, level) in aliased {
         for (alias, target) in ALIASES {
-            if let Some(rest) = name.strip_prefix(alias).or(alias.starts_with(name).then_some("")) {
-                expanded += &format!("lockstep_replica_{target}{rest}={level},");
-            }
+            let rest = match name.strip_prefix(alias) {
+                // The filter names the alias, or a module below it.
+                Some(rest) => rest,
+                // The filter names a prefix of the alias, and so covers the whole target.
+                None if alias.starts_with(name) => "",
+                None => continue,
+            };
+            expanded += &format!("lockstep_replica_{target}{rest}={level},");
         }
     }
     expanded + filter

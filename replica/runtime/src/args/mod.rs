@@ -282,11 +282,20 @@ fn fault_model(name: String) -> FaultModel {
 }
 
 fn site_address(text: &str) -> Result<(String, String, u16), &'static str> {
-    let parts = text.split_once('=').and_then(|(pod, address)| {
-        let (host, port) = address.rsplit_once(':')?;
-        Some((pod.to_owned(), host.to_owned(), port.parse().ok().filter(|port| *port < u16::MAX)?))
-    });
-    parts.ok_or("expected POD=HOST:PORT")
+    let invalid = "expected POD=HOST:PORT";
+    let (pod, address) = text.split_once('=').ok_or(invalid)?;
+    let (host, port) = address.rsplit_once(':').ok_or(invalid)?;
+    let port: u16 = port.parse().map_err(|_| invalid)?;
+    // The peer address needs the next port.
+    if port == u16::MAX {
+        return Err(invalid);
+    }
+    Ok((pod.to_owned(), host.to_owned(), port))
+}
+
+fn is_host_and_port(address: &str) -> bool {
+    let Some((host, port)) = address.rsplit_once(':') else { return false };
+    !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok()
 }
 
 fn any(port: u16) -> SocketAddr {
@@ -396,7 +405,7 @@ impl Args {
             let reason = format!("must be at least {STREAM_REQUESTS_MIN}, the number of requests one client may send");
             return invalid("--max-stream-requests", reason);
         }
-        if self.tls_dir.is_none() && self.tls_clients.or(self.tls_peers).is_some() {
+        if self.tls_dir.is_none() && (self.tls_clients.is_some() || self.tls_peers.is_some()) {
             return invalid("--tls-clients and --tls-peers", "need certificates; set --tls-dir".to_owned());
         }
         if self.tls_dir.is_none() && (self.etcd_client_certificate_optional || self.etcd_common_name_users) {
@@ -411,8 +420,7 @@ impl Args {
             return invalid("--log-level", reason);
         }
         for address in self.peers.iter().chain(&self.advertise_client).chain(&self.advertise_peer) {
-            let port = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-            if !port.is_some_and(|(host, _)| !host.is_empty() && !host.contains('/')) {
+            if !is_host_and_port(address) {
                 return invalid(
                     "--peers, --advertise-client or --advertise-peer",
                     format!("expected host:port, got {address:?}"),
@@ -448,9 +456,12 @@ impl Args {
 
     /// Returns the time for which the replica keeps serving after a signal.
     pub(crate) fn shutdown_delay(&self) -> Duration {
+        if let Some(millis) = self.shutdown_delay_ms {
+            return Duration::from_millis(millis);
+        }
         // The kubelet sets this variable in every container, so existing pods need no new argument.
-        let in_pod = || std::env::var_os("KUBERNETES_SERVICE_HOST").map(|_| POD_SHUTDOWN_DELAY_MS);
-        Duration::from_millis(self.shutdown_delay_ms.or_else(in_pod).unwrap_or(0))
+        let is_in_pod = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
+        if is_in_pod { Duration::from_millis(POD_SHUTDOWN_DELAY_MS) } else { Duration::ZERO }
     }
 
     /// Returns the timing options of the consensus core.
@@ -529,8 +540,8 @@ impl Args {
 /// Validates a log filter. `EnvFilter` alone would take a misspelled level for a module name and then log nothing.
 fn log_filter(text: &str) -> Result<String, String> {
     let is_level = |level: &str| !level.is_empty() && level.parse::<LevelFilter>().is_ok();
-    let level = |part: &str| part.rsplit('=').next().is_some_and(is_level);
-    if text.split(',').all(level) && EnvFilter::try_new(text).is_ok() {
+    let ends_in_level = |directive: &str| directive.rsplit('=').next().is_some_and(is_level);
+    if text.split(',').all(ends_in_level) && EnvFilter::try_new(text).is_ok() {
         return Ok(text.to_owned());
     }
     Err(format!(

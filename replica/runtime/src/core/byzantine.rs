@@ -25,6 +25,7 @@ pub(crate) struct BlockPage {
 }
 
 impl<D: Disk> Core<D> {
+    /// Passes a peer's verified messages to the engine, and counts the others against the peer.
     pub(super) fn handle_verified(&mut self, now: Moment, batch: VerifiedBatch) {
         for event in batch.events {
             match event {
@@ -36,9 +37,12 @@ impl<D: Disk> Core<D> {
 
     /// Passes in membership changes, and applies them to the peer table at once.
     pub(super) fn learn_epochs(&mut self, now: Moment, changes: &[Verified<EpochChange>]) {
-        // The changes continue an earlier copy of the history, so this fails only if more than f voters are faulty.
-        if let Err(error) = changes.iter().try_for_each(|change| self.engine.learn_epoch(now, change)) {
-            tracing::error!(%error, "failed to apply a certified membership change");
+        for change in changes {
+            // The changes continue an earlier copy of the history, so this fails only if more than f voters are faulty.
+            if let Err(error) = self.engine.learn_epoch(now, change) {
+                tracing::error!(%error, "failed to apply a certified membership change");
+                break;
+            }
         }
         if self.update_peers() {
             self.publish_status(now);
@@ -54,7 +58,8 @@ impl<D: Disk> Core<D> {
     /// Counts a refused message against its sender, and logs it unless a similar one was logged recently.
     pub(super) fn record_fault(&mut self, now: Moment, peer: Slot, fault: Fault) {
         self.metrics.byzantine.observe_fault(peer, fault);
-        let Some(suppressed) = self.faults.entry((peer, fault)).or_default().admit(now) else { return };
+        let limit = self.faults.entry((peer, fault)).or_default();
+        let Some(suppressed) = limit.admit(now) else { return };
         let reason = fault.name();
         if fault.is_misconduct() {
             tracing::warn!(%peer, %reason, suppressed, "rejected a message that no correct replica sends");

@@ -20,6 +20,7 @@ const SWEEP_INTERVAL: u64 = 100_000;
 /// The clients that are waiting for a response.
 pub(super) struct Callers {
     waiting: HashMap<Token, Caller>,
+    /// The time of the next search for abandoned reads.
     sweep_at: Moment,
     next_token: u64,
     calls: mpsc::UnboundedSender<CallResponses>,
@@ -29,7 +30,9 @@ pub(super) struct Callers {
 struct Caller {
     reply: ReplyTo,
     kind: RequestKind,
+    /// The time at which the core loop took the request.
     since: Moment,
+    /// Whether the answer is the stored result of the request's idempotency key.
     is_recalled: bool,
 }
 
@@ -41,7 +44,7 @@ impl Caller {
     }
 }
 
-/// The responses to unary calls from one iteration.
+/// The responses to unary calls from one iteration. [`CallSink::reply`] explains the result.
 type CallResponses = Vec<(Box<CallSink>, Result<(Answer, bool), usize>)>;
 
 /// The responses for one client stream from one iteration.
@@ -68,11 +71,12 @@ impl Callers {
     /// Registers a request and returns whether it should go to the engine.
     pub fn admit(&mut self, now: Moment, token: Token, operation: &Operation, reply: ReplyTo) -> bool {
         let caller = Caller { reply, kind: RequestKind::of(operation), since: now, is_recalled: false };
-        let is_wanted = !caller.is_abandoned();
-        if is_wanted {
-            self.waiting.insert(token, caller);
+        if caller.is_abandoned() {
+            return false;
         }
-        is_wanted
+        let previous = self.waiting.insert(token, caller);
+        assert!(previous.is_none(), "each request has a token of its own");
+        true
     }
 
     /// Returns the reads whose client has gone, if there are any and a search is due.
@@ -82,17 +86,20 @@ impl Callers {
         }
         self.sweep_at = now.plus(SWEEP_INTERVAL);
         let abandoned = self.waiting.iter().filter(|(_, caller)| caller.is_abandoned());
-        Some(abandoned.map(|(token, _)| *token).collect()).filter(|tokens: &Vec<Token>| !tokens.is_empty())
+        let tokens: Vec<Token> = abandoned.map(|(token, _)| *token).collect();
+        if tokens.is_empty() { None } else { Some(tokens) }
     }
 
     /// Notes that a request is about to get the stored result of its idempotency key.
     pub fn mark_recalled(&mut self, token: Token) {
-        self.waiting.entry(token).and_modify(|caller| caller.is_recalled = true);
+        if let Some(caller) = self.waiting.get_mut(&token) {
+            caller.is_recalled = true;
+        }
     }
 
     /// Delivers responses, in one batch per client stream and one batch for all unary calls.
     pub fn answer(&mut self, now: Moment, replies: Vec<(Token, Answer)>, trace: &mut Trace) {
-        let traced = trace::is_on();
+        let is_traced = trace::is_on();
         let mut streams: HashMap<u64, StreamResponses> = HashMap::new();
         let mut calls = CallResponses::new();
         for (token, answer) in replies {
@@ -100,10 +107,12 @@ impl Callers {
             if matches!(answer, Answer::Refused(_)) && caller.is_abandoned() {
                 continue;
             }
+
             let answer = match (charge_answer(&caller, answer), caller.kind) {
                 (Ok(answer), _) => answer,
                 (Err(bytes), RequestKind::Read) => match caller.reply {
                     ReplyTo::Call(call) => {
+                        // The call gets only the size of the reply, so that it can wait for that much memory.
                         calls.push((call, Err(bytes)));
                         continue;
                     }
@@ -112,10 +121,13 @@ impl Callers {
                 // It was executed. Only a stream gets here, and its client asks again in its session.
                 (Err(_), RequestKind::Command) => Answer::Refused(Refusal::Deadline { never_proposed: false }),
             };
-            if traced {
-                trace.answered(token, &answer, now.since(caller.since));
+
+            let micros = now.since(caller.since);
+            if is_traced {
+                trace.answered(token, &answer, micros);
             }
-            self.metrics.observe_answer(caller.kind, &answer, Duration::from_micros(now.since(caller.since)));
+            self.metrics.observe_answer(caller.kind, &answer, Duration::from_micros(micros));
+
             match caller.reply {
                 ReplyTo::Call(call) => calls.push((call, Ok((answer, caller.is_recalled)))),
                 ReplyTo::Stream { sink, id } => {
@@ -125,6 +137,7 @@ impl Callers {
                 }
             }
         }
+
         if !calls.is_empty() {
             // The receiver is gone only if the process is exiting.
             let _ = self.calls.send(calls);
@@ -139,20 +152,26 @@ impl Callers {
 /// Charges an answer to its client. Returns its size instead if it does not fit.
 fn charge_answer(caller: &Caller, answer: Answer) -> Result<Answer, usize> {
     let is_read = caller.kind == RequestKind::Read;
-    let charge = |reply: Bytes| match &caller.reply {
-        ReplyTo::Call(call) if !is_read || reply.len() <= 2 * call.room => Some(call.charge.account().hold(reply)),
-        ReplyTo::Call(call) => call.charge.account().hold_in_turn(reply),
-        ReplyTo::Stream { sink, .. } => sink.charge.account().hold_within_share(reply),
-    };
     let hold = |reply: Bytes| {
         let bytes = reply.len();
-        charge(reply).ok_or(bytes)
+        let held = match &caller.reply {
+            // A call always gets the reply to a command, and that to a read for which it has reserved at least half.
+            ReplyTo::Call(call) if !is_read || bytes <= 2 * call.room => Some(call.charge.account().hold(reply)),
+            ReplyTo::Call(call) => call.charge.account().hold_in_turn(reply),
+            ReplyTo::Stream { sink, .. } => sink.charge.account().hold_within_share(reply),
+        };
+        held.ok_or(bytes)
     };
+
     match answer {
         Answer::Read(reply) => hold(reply).map(Answer::Read),
-        Answer::Outcome(Outcome::Replied { reply }) => hold(reply).map(|reply| Answer::Outcome(Ok(reply).into())),
+        Answer::Outcome(Outcome::Replied { reply }) => {
+            let reply = hold(reply)?;
+            Ok(Answer::Outcome(Ok(reply).into()))
+        }
         Answer::Outcome(Outcome::Failed { failure: Failure { code, detail } }) => {
-            hold(detail).map(|detail| Answer::Outcome(Err(Failure { code, detail }).into()))
+            let failure = Failure { code, detail: hold(detail)? };
+            Ok(Answer::Outcome(Err(failure).into()))
         }
         Answer::Outcome(_) | Answer::Refused(_) => Ok(answer),
     }

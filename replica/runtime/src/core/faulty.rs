@@ -23,7 +23,8 @@ impl Conduct {
         let (Some(key), Some(genesis), Some(me)) = (key, identity.genesis.clone(), identity.slot) else {
             return Err(invalid("needs --fault-model byzantine".to_owned()));
         };
-        let (signer, timeout) = (Arc::<SecretKey>::clone(key), args.consensus().election);
+        let signer = Arc::<SecretKey>::clone(key);
+        let timeout = args.consensus().election;
         let faulty = Faulty::new(names, Setup { genesis, me, signer, timeout, seed: rand::random() });
         let faulty = faulty.map_err(|error| invalid(error.to_string()))?;
         tracing::warn!(behaviours = %names, "this replica misbehaves on purpose");

@@ -38,36 +38,48 @@ struct Caller {
     since: Moment,
     /// The frame's part of [`FrameCallers::pending_bytes`].
     bytes: usize,
+    /// The indexes of the requests that get the stored result of their idempotency key.
     recalled: Vec<u32>,
 }
 
 impl FrameCallers {
     pub fn new(pending_bytes_max: usize, metrics: Arc<Metrics>) -> Self {
-        let (waiting, key_bytes) = Default::default();
-        FrameCallers { waiting, pending_bytes: 0, pending_bytes_max, key_bytes, metrics }
+        FrameCallers {
+            waiting: HashMap::new(),
+            pending_bytes: 0,
+            pending_bytes_max,
+            key_bytes: HashMap::new(),
+            metrics,
+        }
     }
 
     /// Registers a frame and returns its event. Returns `None` if the frame has been refused.
     pub fn admit(&mut self, now: Moment, token: Token, submitted: ClientFrame) -> Option<Event> {
         let ClientFrame { frame, deadline, reply } = submitted;
         self.metrics.observe_arrivals(frame.requests().len() as u64, 0);
+
         let bytes = FRAME_OVERHEAD + frame.as_bytes().len() + REQUEST_OVERHEAD * frame.requests().len();
         let key = frame.signer();
         let key_bytes = self.key_bytes.get(&key).unwrap_or(&0) + bytes;
         let exceeds_share = key_bytes > KEY_BYTES_MAX.min(self.pending_bytes_max / 2);
-        if exceeds_share || self.pending_bytes + bytes > self.pending_bytes_max {
+        let exceeds_total = self.pending_bytes + bytes > self.pending_bytes_max;
+        if exceeds_share || exceeds_total {
             self.send(reply, Err(Hint::Overloaded), Vec::new());
             return None;
         }
+
         self.pending_bytes += bytes;
         self.key_bytes.insert(key, key_bytes);
-        self.waiting.insert(token, Caller { reply, key, since: now, bytes, recalled: Vec::new() });
+        let previous = self.waiting.insert(token, Caller { reply, key, since: now, bytes, recalled: Vec::new() });
+        assert!(previous.is_none(), "each frame has a token of its own");
         Some(Event::Frame { token, frame, deadline })
     }
 
     /// Notes that a request of a frame is about to get the stored result of its idempotency key.
     pub fn mark_recalled(&mut self, token: Token, index: u32) {
-        self.waiting.entry(token).and_modify(|caller| caller.recalled.push(index));
+        if let Some(caller) = self.waiting.get_mut(&token) {
+            caller.recalled.push(index);
+        }
     }
 
     /// Delivers the engine's answers.
@@ -80,21 +92,42 @@ impl FrameCallers {
         for (token, answer) in answers {
             let Caller { reply, key, since, bytes, recalled } =
                 self.waiting.remove(&token).expect("the engine answers a frame once");
-            self.pending_bytes -= bytes;
-            let key_bytes = self.key_bytes.get_mut(&key).expect("the frame was charged to its key");
-            *key_bytes -= bytes;
-            if *key_bytes == 0 {
-                self.key_bytes.remove(&key);
-            }
-            let result = answer.map_err(hint).and_then(|mut receipts| {
-                if let Some(history) = history.filter(|_| !reply.sink.accepts_quorum) {
-                    receipts.iter_mut().for_each(|receipt| shorten(receipt, history));
+            self.release(key, bytes);
+
+            let mut receipts = match answer {
+                Ok(receipts) => receipts,
+                Err(refusal) => {
+                    self.send(reply, Err(hint(refusal)), recalled);
+                    continue;
                 }
-                self.metrics.observe_receipts(&receipts, Duration::from_micros(now.since(since)));
-                receipts.iter().map(|receipt| Self::encode(&reply.sink, receipt).ok_or(Hint::Overloaded)).collect()
-            });
-            self.send(reply, result, recalled);
+            };
+            // A client of release 0.1.1 refuses a receipt with more than f+1 signatures.
+            if !reply.sink.accepts_quorum
+                && let Some(history) = history
+            {
+                for receipt in &mut receipts {
+                    shorten(receipt, history);
+                }
+            }
+            self.metrics.observe_receipts(&receipts, Duration::from_micros(now.since(since)));
+            let encoded = receipts
+                .into_iter()
+                .map(|receipt| Self::encode(&reply.sink, &receipt).ok_or(Hint::Overloaded))
+                .collect();
+            self.send(reply, encoded, recalled);
         }
+    }
+
+    /// Takes an answered frame out of the total and out of the share of its key.
+    fn release(&mut self, key: PublicKey, bytes: usize) {
+        self.pending_bytes -= bytes;
+        let key_bytes = self.key_bytes.get_mut(&key).expect("the frame was charged to its key");
+        *key_bytes -= bytes;
+        if *key_bytes == 0 {
+            self.key_bytes.remove(&key);
+        }
+        assert_eq!(self.pending_bytes == 0, self.waiting.is_empty(), "only waiting frames are charged");
+        assert_eq!(self.key_bytes.is_empty(), self.waiting.is_empty(), "only keys with waiting frames are charged");
     }
 
     /// Encodes a receipt, unless it exceeds a budget for unread responses. The frame's slots cover a small one.
@@ -106,12 +139,8 @@ impl FrameCallers {
         sink.account.hold_within_share(encoded)
     }
 
-    fn send(
-        &self,
-        FrameReplyTo { sink, id, slots, _share }: FrameReplyTo,
-        result: Result<Vec<Bytes>, Hint>,
-        recalled: Vec<u32>,
-    ) {
+    fn send(&self, reply: FrameReplyTo, result: Result<Vec<Bytes>, Hint>, recalled: Vec<u32>) {
+        let FrameReplyTo { sink, id, slots, _share } = reply;
         if let Err(hint) = result {
             self.metrics.observe_hint(hint);
         }
@@ -120,7 +149,7 @@ impl FrameCallers {
     }
 }
 
-/// Leaves f+1 signatures.
+/// Drops all but f+1 of a receipt's signatures, where f is that of the receipt's epoch.
 fn shorten(receipt: &mut Receipt, history: &History) {
     if let Some(configuration) = history.configuration(receipt.statement.epoch) {
         receipt.signatures.truncate(configuration.liars_max() + 1);

@@ -35,6 +35,7 @@ impl Inspector {
         }
     }
 
+    /// Returns the receivers of the applied height and of the settings of etcd's authentication.
     pub fn subscribe(&self) -> (watch::Receiver<Height>, watch::Receiver<Settings>) {
         (self.applied.subscribe(), self.etcd_auth.subscribe())
     }
@@ -44,12 +45,16 @@ impl Inspector {
     }
 
     pub(super) fn observe_blocks(&self, blocks: &[AppliedBlock]) {
-        blocks.iter().for_each(|applied| self.changes.record(applied.block.height, &applied.changed));
+        for applied in blocks {
+            self.changes.record(applied.block.height, &applied.changed);
+        }
     }
 
-    /// Publishes the height of the state, and runs the waiting reads on it.
+    /// Publishes the height of the state, and runs the waiting reads on it. `None` means that no state may be read.
     pub fn serve(&mut self, state: Option<&Executor>) {
-        if let Some(state) = state.filter(|state| state.applied() != *self.applied.borrow()) {
+        if let Some(state) = state
+            && state.applied() != *self.applied.borrow()
+        {
             if self.is_etcd {
                 // The engine is about to give the state up, and no request may be checked against older rights.
                 let Ok(auth) = try_reading(|| View::Live(state.store()).auth()) else { return self.serve(None) };
@@ -58,15 +63,24 @@ impl Inspector {
             self.changes.observe(state.applied());
             self.applied.send_replace(state.applied());
         }
-        // The core thread must not wait for the disk.
-        let Some(copy) = state.filter(|state| !self.waiting.is_empty() && state.has_spilled()).map(Executor::share)
-        else {
-            return self.waiting.drain(..).for_each(|inspection| inspection(state));
-        };
-        let copy = Arc::new(copy);
-        for inspection in self.waiting.drain(..) {
-            let copy = Arc::clone(&copy);
-            self.runtime.spawn_blocking(move || inspection(Some(&copy)));
+
+        if self.waiting.is_empty() {
+            return;
+        }
+        match state {
+            // The core thread must not wait for the disk, so other threads read a copy of a state that is on it.
+            Some(state) if state.has_spilled() => {
+                let copy = Arc::new(state.share());
+                for inspection in self.waiting.drain(..) {
+                    let copy = Arc::clone(&copy);
+                    self.runtime.spawn_blocking(move || inspection(Some(&copy)));
+                }
+            }
+            _ => {
+                for inspection in self.waiting.drain(..) {
+                    inspection(state);
+                }
+            }
         }
     }
 }

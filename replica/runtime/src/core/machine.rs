@@ -31,15 +31,15 @@ impl LastTimerFailure {
 
     /// Records the last timer that failed in these blocks, if any did.
     pub fn observe(&self, blocks: &[AppliedBlock]) {
-        let Some(FailedTimer { name, key, failure }) = blocks.iter().rev().find_map(|it| it.failed_timers.last())
-        else {
-            return;
-        };
+        let last_failed = blocks.iter().rev().find_map(|block| block.failed_timers.last());
+        let Some(FailedTimer { name, key, failure }) = last_failed else { return };
+
         let mut last = TimerFailure::default();
         last.timer = name.escape_ascii().to_string();
         last.error = failure.to_string().chars().take(TIMER_ERROR_CHARS_MAX).collect();
         if let Some(key) = key {
-            last.error = format!("key \"{:.TIMER_ERROR_CHARS_MAX$}\": {}", key.escape_ascii().to_string(), last.error);
+            let key = key.escape_ascii().to_string();
+            last.error = format!("key \"{key:.TIMER_ERROR_CHARS_MAX$}\": {}", last.error);
         }
         *self.0.lock().expect("never poisoned") = Some((Instant::now(), last));
     }
@@ -63,48 +63,62 @@ impl MachineMonitor {
     pub fn new(metrics: Arc<Metrics>, replayed: Height) -> (Self, watch::Receiver<Option<MachineView>>) {
         let (views, receiver) = watch::channel(None);
         metrics.routes.skip_until(replayed);
-        (
-            MachineMonitor {
-                views,
-                stall: None,
-                failed_timers: RateLimit::default(),
-                replayed,
-                last_timer_failure: LastTimerFailure::default(),
-                metrics,
-            },
-            receiver,
-        )
+        let monitor = MachineMonitor {
+            views,
+            stall: None,
+            failed_timers: RateLimit::default(),
+            replayed,
+            last_timer_failure: LastTimerFailure::default(),
+            metrics,
+        };
+        (monitor, receiver)
     }
 
     /// Replaces the published view. Receivers are woken only for new events and messages, because the other fields can
     /// change with every block.
     pub fn publish(&self, view: MachineView) {
         let status = view.status().clone();
-        let code = |view: &MachineView| (view.status().deployment.active, view.import());
-        if status.deployment.active.is_some()
-            && self.views.borrow().as_ref().map(code) != Some(code(&view))
-            && let Ok(description) = try_reading(|| view.inquire(&Inquiry::Description))
-        {
-            let description = description.inspect_err(|error| {
-                tracing::warn!(%error, "the code failed to describe its routes, so none is open to users or guests");
-            });
-            self.metrics.routes.describe(&description.unwrap_or_default());
-        }
-        let news = |view: &MachineView| (view.status().last_event, view.outbox_revision());
-        let (latest, mut replaced) = (news(&view), None);
+        self.describe_routes_if_changed(&view);
+
+        let position = |view: &MachineView| (view.status().last_event, view.outbox_revision());
+        let new_position = position(&view);
+        // The old view leaves the closure, so that it is not dropped while the channel is locked.
+        let mut replaced = None;
         self.views.send_if_modified(|published| {
             replaced = published.replace(view);
-            replaced.as_ref().is_none_or(|replaced| news(replaced) != latest)
+            match &replaced {
+                Some(old) => position(old) != new_position,
+                None => true,
+            }
         });
+
         log_changes(replaced.as_ref().map(MachineView::status), &status);
         self.metrics.machine.observe_status(&status);
+    }
+
+    /// Gives the metrics the routes of the active code, if that code or the state of an import differs from the
+    /// published view.
+    fn describe_routes_if_changed(&self, view: &MachineView) {
+        if view.status().deployment.active.is_none() {
+            return;
+        }
+        let code_and_import = |view: &MachineView| (view.status().deployment.active, view.import());
+        let published = self.views.borrow().as_ref().map(code_and_import);
+        if published == Some(code_and_import(view)) {
+            return;
+        }
+        let Ok(description) = try_reading(|| view.inquire(&Inquiry::Description)) else { return };
+        if let Err(error) = &description {
+            tracing::warn!(%error, "the code failed to describe its routes, so none is open to users or guests");
+        }
+        self.metrics.routes.describe(&description.unwrap_or_default());
     }
 
     /// Counts and logs the timers that failed in these blocks.
     pub fn observe_blocks(&mut self, now: Moment, blocks: &[AppliedBlock]) {
         self.last_timer_failure.observe(blocks);
-        let new = blocks.iter().filter(|applied| applied.block.height > self.replayed);
-        for FailedTimer { name, failure, .. } in new.flat_map(|applied| &applied.failed_timers) {
+        let new_blocks = blocks.iter().filter(|applied| applied.block.height > self.replayed);
+        for FailedTimer { name, failure, .. } in new_blocks.flat_map(|applied| &applied.failed_timers) {
             self.metrics.machine.failed_timers.inc();
             if let Some(suppressed) = self.failed_timers.admit(now) {
                 let timer = name.escape_ascii();
@@ -127,15 +141,19 @@ impl MachineMonitor {
     }
 }
 
+/// Logs a new feature level, newly activated code and a failed migration. The first view has no `before`.
 fn log_changes(before: Option<&MachineStatus>, status: &MachineStatus) {
     if before.is_some_and(|before| status.feature_level > before.feature_level) {
         tracing::info!(level = %status.feature_level, "raised the feature level");
     }
-    let (before, deployment) = (before.map(|before| &before.deployment), &status.deployment);
+
+    let before = before.map(|before| &before.deployment);
+    let deployment = &status.deployment;
     if let Some(active) = deployment.active
         && before.is_none_or(|before| before.version != deployment.version)
     {
-        let (steps, memory_bytes) = (deployment.limits.steps, deployment.limits.memory_bytes);
+        let steps = deployment.limits.steps;
+        let memory_bytes = deployment.limits.memory_bytes;
         tracing::info!(sha256 = %active.id, version = deployment.version, steps, memory_bytes, "activated code");
     }
     if let Some(failed) = &deployment.failed

@@ -123,40 +123,44 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
         clients,
         retire,
     } = parts;
-    let (publish, status) = watch::channel(engine.status(clock.now()));
+
+    // These are the values that the loop publishes to the other threads.
+    let (status_sender, status) = watch::channel(engine.status(clock.now()));
     let last_iteration = Arc::new(AtomicU64::new(clock.now().as_micros()));
     let (mut machine, views) = MachineMonitor::new(Arc::clone(&metrics), status.borrow().head);
-    let (summarize, summary) = watch::channel(summary(&status.borrow()));
+    let (summary_sender, summary) = watch::channel(summary(&status.borrow()));
     let (applied, etcd_auth) = inspector.subscribe();
     let essentials = Arc::new(Essentials::default());
     essentials.set_standing(status.borrow().standing);
     let changes = inspector.changes.clone();
     let published = Published { summary, views, applied, etcd_auth, changes, essentials: Arc::clone(&essentials) };
+
     let (handle, queues) =
         queues::queues(max_queued_bytes, clients.batches, status, published, Arc::clone(&last_iteration));
     machine.last_timer_failure = handle.timer_failure.clone();
 
     let writer = engine.take_writer();
     let allocator = writer.allocator();
-    let (batches, wal) = log_writer::start(writer, Arc::clone(&disk), handle.control.clone(), Arc::clone(&metrics))?;
-    let resources = Monitor::start(Arc::clone(&disk), allocator, handle.control.clone(), publish.subscribe())?;
+    let (log_work, wal) = log_writer::start(writer, Arc::clone(&disk), handle.control.clone(), Arc::clone(&metrics))?;
+    let resources = Monitor::start(Arc::clone(&disk), allocator, handle.control.clone(), status_sender.subscribe())?;
     let (jobs, snapshots) = job_runner::start(disk, handle.control.clone())?;
     let tasks = TaskRunners::start(wasm, &handle.control, &metrics)?;
+
     let core = Core {
         frames: FrameCallers::new(clients.pending_bytes, Arc::clone(&metrics)),
         callers: Callers::new(Arc::clone(&metrics)),
-        recovering: engine.is_recovering(),
+        was_recovering: engine.is_recovering(),
         engine,
         conduct,
         clock,
         peers,
         metrics,
-        batches,
+        log_work,
         jobs,
-        publish,
-        summarize,
+        status_sender,
+        summary_sender,
         essentials,
-        published: clock.now(),
+        published_at: clock.now(),
         last_iteration,
         tasks,
         machine,
@@ -186,40 +190,46 @@ struct Core<D: Disk> {
     clock: Clock,
     peers: Arc<Peers>,
     metrics: Arc<Metrics>,
-    batches: std::sync::mpsc::Sender<Work>,
+    /// The queue of the `wal` thread.
+    log_work: std::sync::mpsc::Sender<Work>,
+    /// The queue of the `snapshots` thread.
     jobs: std::sync::mpsc::Sender<Job>,
-    publish: watch::Sender<Status>,
-    summarize: watch::Sender<Summary>,
+    /// Holds the last published status, with which the loop compares the engine to detect changes.
+    status_sender: watch::Sender<Status>,
+    summary_sender: watch::Sender<Summary>,
     essentials: Arc<Essentials>,
-    published: Moment,
+    /// The time of the last status update.
+    published_at: Moment,
     last_iteration: Arc<AtomicU64>,
     tasks: TaskRunners,
     machine: MachineMonitor,
     inspector: Inspector,
     callers: Callers,
     frames: FrameCallers,
-    /// The engine's membership epochs when `peers` was last updated.
+    /// The result of [`Engine::epochs`] when `peers` was last updated.
     epochs: (Epoch, Epoch, bool),
     retire: mpsc::UnboundedSender<String>,
     /// The time at which the engine must be polled again, even without an event.
     wake_at: Moment,
     /// Whether log recovery was still in progress at the last status update.
-    recovering: bool,
+    was_recovering: bool,
     trace: Trace,
     rejections: RejectionLog,
     faults: FaultLog,
 }
 
 impl<D: Disk> Core<D> {
+    /// Runs the loop until [`Control::Stop`] arrives or the log cannot be read.
     async fn run(mut self, mut queues: Queues) -> Result<(), ReadError> {
-        let publish = u64::try_from(PUBLISH_INTERVAL.as_micros()).expect("the interval fits in u64");
+        let publish_interval = u64::try_from(PUBLISH_INTERVAL.as_micros()).expect("the interval fits in u64");
         let mut events = EventBatch::default();
         // The initial deadline does not matter, because the first wait resets it.
         let alarm = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(alarm);
         loop {
             let now = self.clock.now();
-            let until = self.wake_at.min(self.published.plus(publish));
+            let publish_at = self.published_at.plus(publish_interval);
+            let until = self.wake_at.min(publish_at);
             if until > now {
                 queues.wait(self.clock.instant(until), alarm.as_mut(), &mut events).await;
             } else {
@@ -227,6 +237,7 @@ impl<D: Disk> Core<D> {
                 tokio::task::yield_now().await;
             }
             queues.drain(&mut events);
+
             let now = self.clock.now();
             if self.handle_events(now, &mut events)?.is_break() {
                 return Ok(());
@@ -234,16 +245,20 @@ impl<D: Disk> Core<D> {
             if let Some(reads) = self.callers.abandoned_reads(now) {
                 self.engine.handle(now, Event::Abandoned(reads));
             }
+
             let output = self.conduct.poll(&mut self.engine, now, Clock::wall())?;
             // The front ends must learn of a rebuild before they get a view of the older state.
-            if self.engine.is_rebuilding() && !self.publish.borrow().is_rebuilding {
+            if self.engine.is_rebuilding() && !self.status_sender.borrow().is_rebuilding {
                 self.publish_status(now);
             }
             self.perform(now, output);
-            let leader_changed = self.engine.leader(now) != self.publish.borrow().leader;
+
+            // These changes are published at once. All others wait for the interval.
+            let leader_changed = self.engine.leader(now) != self.status_sender.borrow().leader;
             let members_changed = self.update_peers();
-            let divergence_changed = self.engine.divergence() != self.publish.borrow().divergence;
-            if leader_changed || members_changed || divergence_changed || now.since(self.published) >= publish {
+            let divergence_changed = self.engine.divergence() != self.status_sender.borrow().divergence;
+            let is_due = now.since(self.published_at) >= publish_interval;
+            if leader_changed || members_changed || divergence_changed || is_due {
                 self.publish_status(now);
             }
             self.last_iteration.store(now.as_micros(), Ordering::Relaxed);
@@ -257,7 +272,9 @@ impl<D: Disk> Core<D> {
             self.epochs = self.engine.epochs();
             self.peers.update(&self.engine.membership());
         }
-        if let Some((byzantine, history)) = self.peers.byzantine().zip(self.engine.history()) {
+        if let Some(byzantine) = self.peers.byzantine()
+            && let Some(history) = self.engine.history()
+        {
             byzantine.update_history(history);
         }
         has_changed
@@ -265,7 +282,8 @@ impl<D: Disk> Core<D> {
 
     /// Passes a batch of events to the engine. Returns `Break` if the loop must stop.
     fn handle_events(&mut self, now: Moment, events: &mut EventBatch) -> Result<ControlFlow<()>, ReadError> {
-        let traced = trace::is_on();
+        let is_traced = trace::is_on();
+
         for control in events.control.drain(..) {
             match control {
                 Control::Written(batch) => self.engine.handle(now, Event::Written(batch)),
@@ -277,8 +295,10 @@ impl<D: Disk> Core<D> {
                 Control::HandOver(target) => self.engine.handle(now, Event::HandOver(target)),
                 // The caller may have gone away, so send errors are ignored.
                 Control::Change(change, expected, reply) => {
-                    // The ingress admits no such call in the Byzantine model.
-                    self.engine.change(now, change, expected).map(|proposed| reply.send(proposed));
+                    // There is no result in the Byzantine model, where the ingress admits no such call.
+                    if let Some(proposed) = self.engine.change(now, change, expected) {
+                        let _ = reply.send(proposed);
+                    }
                 }
                 Control::CheckPeer(peer, reply) => {
                     let admitted = self.engine.admit_peer(now, peer.replica, peer.report);
@@ -297,8 +317,14 @@ impl<D: Disk> Core<D> {
                     let _ = reply.send(());
                 }
                 Control::Blocks(after, reply) => drop(reply.send(self.read_blocks(now, after)?)),
-                Control::Pin(least, false, reply) => drop(reply.send(self.engine.pin_snapshot(least))),
-                Control::Pin(least, true, reply) => drop(reply.send(self.engine.pin_oldest_snapshot(least))),
+                Control::Pin { least, is_oldest, reply } => {
+                    let pin = if is_oldest {
+                        self.engine.pin_oldest_snapshot(least)
+                    } else {
+                        self.engine.pin_snapshot(least)
+                    };
+                    let _ = reply.send(pin);
+                }
                 Control::PinnedReadFailed(chunk, error) => self.engine.on_pinned_read_failed(chunk, &error),
                 Control::Hold { reader, height, seconds } => self.engine.hold_blocks(now, reader, height, seconds),
                 Control::Committed(after, reply) => drop(reply.send(self.engine.committed_blocks(now, after)?)),
@@ -306,22 +332,26 @@ impl<D: Disk> Core<D> {
                 Control::Stop => return Ok(ControlFlow::Break(())),
             }
         }
+
         for event in events.peers.drain(..) {
             match event {
                 FromPeer::Messages(PeerBatch { from, messages, share }) => {
                     for (epoch, message) in messages {
-                        if traced {
+                        if is_traced {
                             self.trace.received(from, &message);
                         }
                         self.engine.handle(now, Event::Peer { from, epoch, message });
                     }
+                    // The frame counts against the queue's byte limit until the engine has handled it.
                     drop(share);
                 }
                 FromPeer::Verified(batch) => self.handle_verified(now, batch),
                 FromPeer::Disconnected(from) => self.engine.handle(now, Event::PeerDisconnected(from)),
             }
         }
-        let (mut commands, mut reads) = (0, 0);
+
+        let mut commands = 0;
+        let mut reads = 0;
         for batch in events.clients.drain(..) {
             for ClientRequest { operation, deadline, reply } in batch.requests {
                 match RequestKind::of(&operation) {
@@ -329,7 +359,7 @@ impl<D: Disk> Core<D> {
                     RequestKind::Read => reads += 1,
                 }
                 let token = self.callers.next_token();
-                if traced {
+                if is_traced {
                     self.trace.arrived(token, &operation, &reply);
                 }
                 if self.callers.admit(now, token, &operation, reply) {
@@ -337,7 +367,8 @@ impl<D: Disk> Core<D> {
                 }
             }
             for frame in batch.frames {
-                if let Some(event) = self.frames.admit(now, self.callers.next_token(), frame) {
+                let token = self.callers.next_token();
+                if let Some(event) = self.frames.admit(now, token, frame) {
                     self.conduct.handle(&mut self.engine, now, event);
                 }
             }
@@ -372,6 +403,7 @@ impl<D: Disk> Core<D> {
             retired,
             wake_at,
         } = output;
+
         if let Some(rollback) = retired {
             // The receiver is gone only if the process is already exiting.
             let _ = self.retire.send(rollback.to_string());
@@ -387,65 +419,73 @@ impl<D: Disk> Core<D> {
             self.metrics.observe_rejection(&rejected.reject);
             self.rejections.record(now, rejected);
         }
-        faults.into_iter().for_each(|(peer, fault)| self.record_fault(now, peer, fault));
+        for (peer, fault) in faults {
+            self.record_fault(now, peer, fault);
+        }
         if let Some(snapshot) = installed {
             tracing::info!(%snapshot, "installed a snapshot from a peer");
         }
         if let Some(height) = rebuilt {
             tracing::info!(%height, "rebuilding the state");
         }
+
         self.wake_at = wake_at;
-        let traced = trace::is_on();
+        let is_traced = trace::is_on();
         for outgoing in send {
-            if traced {
+            if is_traced {
                 self.trace.sent(&outgoing);
             }
-            let forward = match &outgoing.message {
+            // The engine is told of a dropped `Forward`, because the leader has certainly not received that request.
+            let event_if_dropped = match &outgoing.message {
                 PeerMessage::Forward { id, .. } => Some(Event::Unsent(outgoing.to, *id)),
                 _ => None,
             };
-            if !self.peers.send(outgoing)
-                && let Some(unsent) = forward
-            {
+            let is_queued = self.peers.send(outgoing);
+            if !is_queued && let Some(unsent) = event_if_dropped {
                 self.engine.handle(now, unsent);
                 // `wake_at` predates this event, so poll again before sleeping.
                 self.wake_at = now;
             }
         }
+
         if let Some(prepared) = write {
             let work = Work::Commit { prepared, commands: write_commands };
-            self.batches.send(work).expect("the wal thread outlives the core loop");
+            self.log_work.send(work).expect("the wal thread outlives the core loop");
         }
         if let Some(compaction) = compaction {
-            self.batches.send(Work::Compact(compaction)).expect("the wal thread outlives the core loop");
+            self.log_work.send(Work::Compact(compaction)).expect("the wal thread outlives the core loop");
         }
         for job in jobs {
             match job {
                 // The next log batch may depend on this job, so it must not queue behind snapshot jobs.
                 Job::ReserveRounds(_) => {
-                    self.batches.send(Work::Job(job)).expect("the wal thread outlives the core loop")
+                    self.log_work.send(Work::Job(job)).expect("the wal thread outlives the core loop")
                 }
                 job => self.jobs.send(job).expect("the snapshots thread outlives the core loop"),
             }
         }
         self.tasks.run(task, reads);
+
         self.machine.observe_blocks(now, &applied);
         self.inspector.observe_blocks(&applied);
         // A caller may read the view as soon as it has its reply.
         if let Some(view) = view {
-            self.peers.raise_level(view.status().feature_level);
-            self.essentials.raise_level(view.status().feature_level);
+            let level = view.status().feature_level;
+            self.peers.raise_level(level);
+            self.essentials.raise_level(level);
             self.machine.publish(*view);
         }
         // A rebuild ends after the front ends have the new view, and before a client has a reply from it.
-        if !self.engine.is_rebuilding() && self.publish.borrow().is_rebuilding {
+        if !self.engine.is_rebuilding() && self.status_sender.borrow().is_rebuilding {
             self.publish_status(now);
         }
+        // While a task has the state, inspections wait, unless the output has the state from before that task.
         if !self.engine.is_executing() {
             self.inspector.serve(self.engine.state());
         } else if let Some(state) = state {
             self.inspector.serve(state.as_deref());
         }
+
         for (token, index) in recalled {
             self.callers.mark_recalled(token);
             self.frames.mark_recalled(token, index);
@@ -457,40 +497,42 @@ impl<D: Disk> Core<D> {
     /// Publishes the engine's status, updates the metrics and logs what changed since the last update.
     fn publish_status(&mut self, now: Moment) {
         let status = self.engine.status(now);
-        let before = self.publish.borrow().view;
-        if status.view != before {
-            tracing::debug!(view = %status.view, previous = %before, role = ?status.role, "view changed");
+
+        let previous_view = self.status_sender.borrow().view;
+        if status.view != previous_view {
+            tracing::debug!(view = %status.view, previous = %previous_view, role = ?status.role, "view changed");
         }
-        if status.leader != self.publish.borrow().leader {
+        if status.leader != self.status_sender.borrow().leader {
             match status.leader {
                 Some(leader) => tracing::info!(%leader, view = %status.view, "leader changed"),
                 None => tracing::info!(view = %status.view, "lost the leader"),
             }
         }
         if let Some(divergence) = &status.divergence
-            && self.publish.borrow().divergence.as_ref() != Some(divergence)
+            && self.status_sender.borrow().divergence.as_ref() != Some(divergence)
         {
             log_divergence(divergence);
         }
         if let Some(error) = &status.snapshots.last_error
-            && self.publish.borrow().snapshots.last_error.as_ref() != Some(error)
+            && self.status_sender.borrow().snapshots.last_error.as_ref() != Some(error)
         {
             tracing::warn!(%error, "snapshot or storage operation failed");
         }
-        if self.recovering && !self.engine.is_recovering() {
-            self.recovering = false;
+        if self.was_recovering && !self.engine.is_recovering() {
+            self.was_recovering = false;
             tracing::info!("log recovery finished");
         }
-        rollback::log_changes(&self.publish.borrow().rollback, &status.rollback);
-        usage::log_changes(&self.publish.borrow(), &status);
-        byzantine::log_evidence(&self.publish.borrow(), &status);
+        rollback::log_changes(&self.status_sender.borrow().rollback, &status.rollback);
+        usage::log_changes(&self.status_sender.borrow(), &status);
+        byzantine::log_evidence(&self.status_sender.borrow(), &status);
         self.machine.observe_stall(status.stall.as_deref());
         self.metrics.observe_status(&status);
-        self.published = now;
+
+        self.published_at = now;
         // An admin call that has waited for the status must not be followed by a call that sees an older summary.
         self.essentials.set_standing(status.standing);
-        self.summarize.send_replace(summary(&status));
-        self.publish.send_replace(status);
+        self.summary_sender.send_replace(summary(&status));
+        self.status_sender.send_replace(status);
     }
 }
 

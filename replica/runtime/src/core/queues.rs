@@ -60,8 +60,8 @@ pub(crate) enum Control {
     Epochs(Vec<Verified<EpochChange>>, oneshot::Sender<()>),
     /// Read the certified blocks above this height.
     Blocks(Height, oneshot::Sender<BlockPage>),
-    /// Pin the newest agreed snapshot, unless it is below this height.
-    Pin(Height, bool, oneshot::Sender<Result<SnapshotPin, BackupRefusal>>),
+    /// Pin the newest or the oldest agreed snapshot that is not below `least`.
+    Pin { least: Height, is_oldest: bool, reply: oneshot::Sender<Result<SnapshotPin, BackupRefusal>> },
     /// A backup failed to read this chunk.
     PinnedReadFailed(Digest, Box<SnapshotError>),
     /// Keep the blocks above a height for an archiver.
@@ -148,22 +148,21 @@ impl CoreHandle {
         bytes: usize,
     ) -> Result<(), CoreStopped> {
         let share = share(&self.peer_bytes, bytes).await?;
-        self.peers.send(FromPeer::Messages(PeerBatch { from, messages, share })).await.map_err(|_| CoreStopped)
+        let batch = PeerBatch { from, messages, share };
+        self.peers.send(FromPeer::Messages(batch)).await.map_err(|_| CoreStopped)
     }
 
-    /// Queues a Byzantine peer's messages. `turn` is released once the engine has handled them.
+    /// Queues a Byzantine peer's messages. `sender_share` is released once the engine has handled them.
     pub async fn verified(
         &self,
         from: Slot,
         events: Vec<Result<Event, Fault>>,
         bytes: usize,
-        turn: OwnedSemaphorePermit,
+        sender_share: OwnedSemaphorePermit,
     ) -> Result<(), CoreStopped> {
-        let shares = [share(&self.peer_bytes, bytes).await?, turn];
-        self.peers
-            .send(FromPeer::Verified(VerifiedBatch { from, events, _shares: shares }))
-            .await
-            .map_err(|_| CoreStopped)
+        let queue_share = share(&self.peer_bytes, bytes).await?;
+        let batch = VerifiedBatch { from, events, _shares: [queue_share, sender_share] };
+        self.peers.send(FromPeer::Verified(batch)).await.map_err(|_| CoreStopped)
     }
 
     /// Queues a peer's disconnect behind the messages that the peer sent.
@@ -225,7 +224,7 @@ impl CoreHandle {
 
     /// Pins the newest or the oldest agreed snapshot that is not below `least`.
     pub async fn pin(&self, least: Height, is_oldest: bool) -> Result<Result<SnapshotPin, BackupRefusal>, CoreStopped> {
-        self.ask(|reply| Control::Pin(least, is_oldest, reply)).await
+        self.ask(|reply| Control::Pin { least, is_oldest, reply }).await
     }
 
     /// Keeps the blocks above a height for an archiver.
@@ -313,6 +312,7 @@ impl Queues {
         while let Ok(control) = self.control.try_recv() {
             events.control.push(control);
         }
+
         let mut messages: usize = events.peers.iter().map(FromPeer::messages).sum();
         while messages < BATCH_MESSAGES_MAX
             && let Ok(event) = self.peers.try_recv()
@@ -320,6 +320,7 @@ impl Queues {
             messages += event.messages();
             events.peers.push(event);
         }
+
         let mut requests: usize = events.clients.iter().map(ClientBatch::count).sum();
         while requests < BATCH_REQUESTS_MAX
             && let Ok(batch) = self.clients.try_recv()

@@ -14,6 +14,7 @@ use crate::process::{POLL_INTERVAL, Process, Running, hand_over};
 /// The timeout of a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Transfers leadership to the replica whose id is `target`, or to any voter if it is empty. Returns the new leader.
 pub(super) async fn transfer(
     process: &Process,
     running: &Running,
@@ -25,9 +26,13 @@ pub(super) async fn transfer(
         let service = running.peers.service();
         Status::invalid_argument(format!("replica {replica} is not a voter of service {service}"))
     };
-    let slot = target.map(|target| config.slot_of(target).ok_or_else(|| not_a_voter(target))).transpose()?;
+    let named_slot = match target {
+        Some(target) => Some(config.slot_of(target).ok_or_else(|| not_a_voter(target))?),
+        None => None,
+    };
     // In the Byzantine model, the voters lead in a fixed order.
-    let slot = slot.filter(|_| !process.args.is_byzantine());
+    let slot = if process.args.is_byzantine() { None } else { named_slot };
+
     let status = running.core.fresh_status().await;
     // The new leader may have joined through a membership change that this replica has not seen yet.
     let done = |leader| match running.peers.locate(leader).map(|leader| leader.replica) {
@@ -49,7 +54,9 @@ pub(super) async fn transfer(
     if slot == Some(status.slot) {
         return done(status.slot);
     }
-    if let Some(slot) = slot.filter(|slot| config.voter(*slot).is_none()) {
+    if let Some(slot) = slot
+        && config.voter(slot).is_none()
+    {
         return Err(Status::failed_precondition(format!(
             "{slot} is a standby and cannot lead; promote it first: `lockstep members promote {slot}`"
         )));
@@ -57,18 +64,26 @@ pub(super) async fn transfer(
     if config.voters().len() == 1 {
         return Err(Status::failed_precondition("cannot transfer leadership: the service has only one voter"));
     }
+
     // The leader stops proposing during a transfer, so do not start one that cannot succeed.
-    if timeout(process.args.election(), connected(running, slot)).await.is_err() {
-        let subject = slot.map_or_else(|| "no other voter is".to_owned(), |slot| format!("{slot} is not"));
+    if timeout(process.args.election(), until_connected(running, slot)).await.is_err() {
+        let subject = match slot {
+            Some(slot) => format!("{slot} is not"),
+            None => "no other voter is".to_owned(),
+        };
         return Err(Status::failed_precondition(format!(
             "{subject} connected to {}, which remains the leader; check `lockstep status`, then retry",
             status.slot
         )));
     }
+
     match timeout(TRANSFER_TIMEOUT, hand_over(running, slot)).await {
         Ok(leader) => done(leader),
         Err(_) => {
-            let subject = slot.map_or_else(|| "no voter took".to_owned(), |slot| format!("{slot} did not take"));
+            let subject = match slot {
+                Some(slot) => format!("{slot} did not take"),
+                None => "no voter took".to_owned(),
+            };
             Err(Status::deadline_exceeded(format!(
                 "{subject} over within {TRANSFER_TIMEOUT:?}; a voter that lags or cannot serve does not take over, so \
                  check `lockstep status` and `lockstep why`"
@@ -79,7 +94,7 @@ pub(super) async fn transfer(
 
 /// Waits until the target, or any other voter, is connected. A new leader sees its voters as connected only after its
 /// first heartbeats.
-async fn connected(running: &Running, target: Option<Slot>) {
+async fn until_connected(running: &Running, target: Option<Slot>) {
     loop {
         let status = running.core.fresh_status().await;
         let is_candidate = |voter: Slot| voter != status.slot && target.is_none_or(|target| target == voter);

@@ -29,15 +29,19 @@ pub(super) async fn change(
     let (change, expected) = decode(request)?;
     let until = Instant::now() + CHANGE_TIMEOUT;
     let mut status = running.core.status.clone();
+
+    // A retry may find its change in effect already.
     if let Some(response) = settled_response(&running.core.fresh_status().await.membership, &change) {
         return Ok(response);
     }
+
     match running.core.change(change, expected).await? {
         Ok(height) => tracing::info!(%height, %change, "proposed a membership change"),
         // An earlier call already proposed the same change. Wait for it to settle.
         Err(_) if running.core.fresh_status().await.membership.newest.holds(&change) => {}
         Err(reject) => return Err(refused(running, reject)),
     }
+
     let settled = async {
         loop {
             if let Some(response) = settled_response(&status.borrow_and_update().membership, &change) {
@@ -86,6 +90,7 @@ fn decode(request: v1::ChangeMembersRequest) -> Result<(Change, Epoch), Status> 
     Ok((change, Epoch::new(request.expected_epoch)))
 }
 
+/// Converts the rejection of a change into a status. A follower names the leader.
 fn refused(running: &Running, reject: Reject) -> Status {
     let status = running.core.status.borrow();
     match (reject, status.leader) {

@@ -41,7 +41,9 @@ use crate::status;
 
 /// Creates the ingress of a process.
 pub(crate) fn ingress(process: &Arc<Process>, queue: ClientQueue, token: AdminToken, limits: ClientLimits) -> Ingress {
-    let (args, identity, metrics) = (&process.args, &process.startup_identity, &process.metrics);
+    let args = &process.args;
+    let identity = &process.startup_identity;
+    let metrics = &process.metrics;
     let settings = Settings {
         replica: identity.replica,
         fault_model: args.fault_model,
@@ -97,8 +99,9 @@ impl Replica for Host {
     }
 
     fn core_idle(&self) -> Duration {
-        let idle = |running: &Running| self.process.clock.now().since(running.core.last_iteration());
-        Duration::from_micros(self.process.running().map_or(0, idle))
+        let Some(running) = self.process.running() else { return Duration::ZERO };
+        let micros = self.process.clock.now().since(running.core.last_iteration());
+        Duration::from_micros(micros)
     }
 
     fn has_expired_certificate(&self) -> bool {
@@ -184,7 +187,9 @@ impl Replica for Host {
         if let Ok(Some(volume)) = timeout(SAMPLE_TIMEOUT, blocking(move || Volume::of(&dir))).await {
             self.process.metrics.observe_volume(volume);
         }
-        if let Some(status) = self.process.running().and_then(|running| running.core.published.outbox_status()) {
+        if let Some(running) = self.process.running()
+            && let Some(status) = running.core.published.outbox_status()
+        {
             self.process.metrics.outbox.observe(&status);
         }
     }
@@ -192,12 +197,14 @@ impl Replica for Host {
     fn metrics(&self, scrape: Option<Scrape<'_>>) -> String {
         let metrics = &self.process.metrics;
         let Some(Scrape { is_ready, load, etcd }) = scrape else { return metrics.page() };
+
         let peers = self.process.running().map_or(0, |running| running.core.queued_bytes());
         metrics.observe_at_scrape(is_ready, QueuedBytes { clients: load.queued_bytes, peers });
         metrics.client_connections.set(signed(load.connections.open));
         metrics.client_connections_limit.set(signed(load.connections.limit));
         metrics.client_memory.set(signed(load.budget.total_used() as u64));
         metrics.usage.observe_warnings(&warnings::current(&self.process, &load));
+
         let Some(etcd) = etcd else { return metrics.page() };
         if let Some(sample) = &etcd.sample {
             metrics.etcd.observe(sample);

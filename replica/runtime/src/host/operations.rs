@@ -37,24 +37,30 @@ impl Operations for Host {
     }
 
     async fn check_code(&self, file: Vec<u8>, permit: OwnedSemaphorePermit) -> Result<CheckedCode, Status> {
+        // The check owns the permit, because it continues even if the call is cancelled.
         let (module, _permit) = blocking(move || (Compiler::ChildProcess.check(&file), permit)).await;
         let module = module.map_err(Status::invalid_argument)?;
         Ok(CheckedCode { id: module.id(), packed: module.packed(), _permit })
     }
 
     async fn compile_code(&self, id: CodeId, limits: CodeLimits) -> Result<Compilation, Status> {
-        let (process, running) = (&self.process, self.require_running()?);
+        let process = &self.process;
+        let running = self.require_running()?;
         let peers = &running.peers;
         let config = peers.config();
+
+        // Standbys are asked to compile too, but only the answers of the voters are awaited.
         let mut voters = Vec::new();
         for member @ (slot, _) in config.members() {
             let is_me = slot == peers.slot();
             if config.voter(slot).is_some() {
                 voters.push(async move {
-                    match is_me {
-                        true => (slot, prepare_here(running, id, limits)),
-                        false => (slot, ask_to_prepare(process, member, id, limits).await),
-                    }
+                    let readiness = if is_me {
+                        prepare_here(running, id, limits)
+                    } else {
+                        ask_to_prepare(process, member, id, limits).await
+                    };
+                    (slot, readiness)
                 });
             } else if !is_me {
                 let process = Arc::clone(process);
@@ -67,7 +73,7 @@ impl Operations for Host {
     }
 
     fn required_level(&self, id: CodeId) -> FeatureLevel {
-        let machine = self.process.running().and_then(|it| it.wasm.as_ref());
+        let machine = self.process.running().and_then(|running| running.wasm.as_ref());
         machine.map(|machine| machine.required_level(id)).unwrap_or_default()
     }
 
@@ -104,7 +110,9 @@ struct Pinned {
 #[tonic::async_trait]
 impl PinnedSnapshot for Pinned {
     fn describe(&self) -> v1::ReadSnapshotResponse {
-        let (genesis, manifest) = (self.genesis.encode().into(), self.pin.manifest().encode());
+        let genesis = self.genesis.encode().into();
+        let manifest = self.pin.manifest().encode();
+        // Only a Byzantine replica has a key with which to endorse the manifest.
         let signature = self.process.key.get().map(|key| endorse(self.genesis.service, &**key, Digest::of(&manifest)));
         let endorsement = signature.map(|signature| signature.encode()).unwrap_or_default();
         v1::ReadSnapshotResponse { genesis, manifest, endorsement, chunk: Bytes::new() }
@@ -113,7 +121,9 @@ impl PinnedSnapshot for Pinned {
     async fn read(&self, digest: &[u8]) -> Result<Bytes, Status> {
         let digest = digest.try_into().ok().map(Digest::from_bytes).filter(|digest| self.pin.has(*digest));
         let digest = digest.ok_or_else(|| Status::invalid_argument("the snapshot has no chunk with this digest"))?;
-        let (pin, disk) = (self.pin.clone(), Arc::clone(&self.process.disk));
+
+        let pin = self.pin.clone();
+        let disk = Arc::clone(&self.process.disk);
         let read = blocking(move || pin.read(&*disk, digest)).await;
         if self.pin.is_revoked() {
             return Err(Status::aborted(

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use lockstep_engine::rollback::RollbackStatus;
-use lockstep_engine::{Bottleneck, ClockStatus, Degradation, Resources, Symptoms};
+use lockstep_engine::{Bottleneck, ClockStatus, Degradation, Resources, Status, Symptoms};
 use lockstep_machine::{MachineKind, TIMERS_MAX, Tables};
 use lockstep_replica_ingress::observe::ClientLoad;
 use lockstep_replica_net::budget::Pool;
@@ -48,50 +48,80 @@ pub(super) fn current(process: &Process, load: &ClientLoad) -> Vec<Warning> {
         process.disk_probe.warning(),
     ];
     found.extend(process.tls.iter().flat_map(|tls| tls.warnings(SystemTime::now())));
-    if let Some((status, running)) = process.last_status().zip(process.running()) {
-        let (symptoms, snapshot_bytes) = (&status.symptoms, status.machine.snapshot_bytes);
-        found.extend([progress(symptoms), sessions(symptoms), keys(&symptoms.tables), clock(&status.clock)]);
-        found.push(retention(&symptoms.tables));
-        found.push(status.degradation.map(degraded));
-        found.push(status.is_leader_unreachable.then(one_way_link));
-        found.extend([copied_volume(&status.rollback), lost_blocks(&status.rollback)]);
-        let (what, limit) = match running.shared.machine {
-            MachineKind::Etcd => ("leases", lockstep_etcd::limits::LEASES_MAX.into()),
-            _ if running.core.published.summary.borrow().feature_level >= FeatureLevel::DEADLINES => {
-                ("timers", u64::MAX)
-            }
-            MachineKind::KeyValue | MachineKind::KeyValueWithFaults | MachineKind::Wasm => ("timers", TIMERS_MAX),
-        };
-        found.push(count(WarningKind::Timers, what, symptoms.tables.timers, limit));
-        if let Some(resources) = &status.usage.resources {
-            // The status has a field of its own for a full disk.
-            found.push(disk(resources, status.log_bytes, snapshot_bytes).filter(|_| !status.usage.disk_low));
-            found.extend([
-                inodes(resources, snapshot_bytes),
-                resources.memory_bytes.and_then(|it| memory(it).or(memory_for_code(running, it))),
-            ]);
-        }
+    if let Some(status) = process.last_status()
+        && let Some(running) = process.running()
+    {
+        found.extend(of_engine(&status, running));
     }
     found.into_iter().flatten().collect()
 }
 
+/// Returns the result of each check that needs a running engine.
+fn of_engine(status: &Status, running: &Running) -> Vec<Option<Warning>> {
+    let symptoms = &status.symptoms;
+    let mut found = vec![
+        progress(symptoms),
+        sessions(symptoms),
+        keys(&symptoms.tables),
+        clock(&status.clock),
+        retention(&symptoms.tables),
+        status.degradation.map(degraded),
+        status.is_leader_unreachable.then(one_way_link),
+        copied_volume(&status.rollback),
+        lost_blocks(&status.rollback),
+        timers(running, symptoms.tables.timers),
+    ];
+
+    let Some(resources) = &status.usage.resources else { return found };
+    let snapshot_bytes = status.machine.snapshot_bytes;
+    // The status has a field of its own for a full disk.
+    if !status.usage.disk_low {
+        found.push(disk(resources, status.log_bytes, snapshot_bytes));
+    }
+    found.push(inodes(resources, snapshot_bytes));
+    if let Some(limit_bytes) = resources.memory_bytes {
+        // A status has at most one warning of each kind.
+        found.push(memory(limit_bytes).or(memory_for_code(running, limit_bytes)));
+    }
+    found
+}
+
+fn timers(running: &Running, used: u64) -> Option<Warning> {
+    let (what, limit) = match running.shared.machine {
+        MachineKind::Etcd => ("leases", lockstep_etcd::limits::LEASES_MAX.into()),
+        _ if running.core.published.summary.borrow().feature_level >= FeatureLevel::DEADLINES => ("timers", u64::MAX),
+        MachineKind::KeyValue | MachineKind::KeyValueWithFaults | MachineKind::Wasm => ("timers", TIMERS_MAX),
+    };
+    count(WarningKind::Timers, what, used, limit)
+}
+
+/// Warns if `used` is near or at its limit.
 fn count(kind: WarningKind, what: &str, used: u64, limit: u64) -> Option<Warning> {
     let is_near = used > 0 && used * 100 >= limit.saturating_mul(NEAR_PERCENT);
-    is_near.then(|| Warning::new(kind, used >= limit, format!("{used} of at most {limit} {what} are in use")))
+    if !is_near {
+        return None;
+    }
+    Some(Warning::new(kind, used >= limit, format!("{used} of at most {limit} {what} are in use")))
 }
 
 /// Describes the fullest budget, given the name, the use and the usable size of each.
 fn client_memory<const N: usize>(budgets: [(&str, usize, usize); N]) -> Option<Warning> {
     let shares = budgets.map(|(what, used, usable)| (used as u64 * 100 / usable.max(1) as u64, what));
-    let (percent, what) = shares.into_iter().max().filter(|(percent, _)| *percent >= CLIENT_MEMORY_NEAR_PERCENT)?;
+    let (percent, what) = shares.into_iter().max()?;
+    if percent < CLIENT_MEMORY_NEAR_PERCENT {
+        return None;
+    }
     let message = format!("{}% of the memory for {what} is in use", percent.min(100));
     Some(Warning::new(WarningKind::ClientMemory, percent >= 100, message))
 }
 
 fn progress(symptoms: &Symptoms) -> Option<Warning> {
-    let message = match symptoms.held_for {
-        Some(wait) => format!("has held all writes back for {} s, until a snapshot frees disk space", wait / 1_000_000),
-        None => format!("has waited {} s for the next block to commit", symptoms.stalled_for? / 1_000_000),
+    let message = match (symptoms.held_for, symptoms.stalled_for) {
+        (Some(wait), _) => {
+            format!("has held all writes back for {} s, until a snapshot frees disk space", wait / 1_000_000)
+        }
+        (None, Some(wait)) => format!("has waited {} s for the next block to commit", wait / 1_000_000),
+        (None, None) => return None,
     };
     Some(Warning::new(WarningKind::Progress, true, message))
 }
@@ -122,30 +152,48 @@ fn lost_blocks(status: &RollbackStatus) -> Option<Warning> {
 }
 
 fn sessions(&Symptoms { has_lost_session, tables, .. }: &Symptoms) -> Option<Warning> {
-    let message = match has_lost_session {
-        true => "the session table is full, and has evicted sessions that were still in use",
-        false => "the session table is nearly full, so new sessions evict the longest idle ones",
+    if tables.sessions_percent < NEAR_PERCENT {
+        return None;
+    }
+    let message = if has_lost_session {
+        "the session table is full, and has evicted sessions that were still in use"
+    } else {
+        "the session table is nearly full, so new sessions evict the longest idle ones"
     };
-    (tables.sessions_percent >= NEAR_PERCENT)
-        .then(|| Warning::new(WarningKind::Sessions, has_lost_session, message.to_owned()))
+    Some(Warning::new(WarningKind::Sessions, has_lost_session, message.to_owned()))
 }
 
 fn keys(tables: &Tables) -> Option<Warning> {
-    let (percent, due) = (tables.keys_percent, tables.oldest_key_due?);
+    let percent = tables.keys_percent;
+    // The microseconds until the oldest key may make way for a new one. They are negative if it already may.
+    let due = tables.oldest_key_due?;
+    let is_near = percent >= KEYS_NEAR_PERCENT && due > -KEYS_MARGIN;
+    if !is_near {
+        return None;
+    }
+
     let is_reached = percent >= 100 && due > 0;
-    let message = match is_reached {
-        true => "the table of idempotency keys is full of recent keys, so new keys of the clients that hold them fail as busy".to_owned(),
-        false => format!("recent keys fill {}% of the table of idempotency keys", percent.min(100)),
+    let message = if is_reached {
+        "the table of idempotency keys is full of recent keys, so new keys of the clients that hold them fail as busy"
+            .to_owned()
+    } else {
+        format!("recent keys fill {}% of the table of idempotency keys", percent.min(100))
     };
-    (percent >= KEYS_NEAR_PERCENT && due > -KEYS_MARGIN)
-        .then(|| Warning::new(WarningKind::IdempotencyKeys, is_reached, message))
+    Some(Warning::new(WarningKind::IdempotencyKeys, is_reached, message))
 }
 
+/// Warns of a table that lacks the space to keep its entries for their period. A period that a user has set takes
+/// precedence over the default one, and missing it counts as a reached limit.
 fn retention(&Tables { periods, keys, events, .. }: &Tables) -> Option<Warning> {
     let tables = [("idempotency keys", keys, periods.key_seconds), ("events", events, periods.event_seconds)];
-    let (what, reach, period) = tables.into_iter().filter(|it| it.1.is_cut_short()).max_by_key(|it| it.2.is_some())?;
-    let wanted = period.map_or("the usual 24 hours".to_owned(), |seconds| format!("{seconds} s"));
-    let message = format!("there is space to keep {what} for only {} s, instead of {wanted}", reach.age? / 1_000_000);
+    let cut_short = tables.into_iter().filter(|(_, reach, _)| reach.is_cut_short());
+    let (what, reach, period) = cut_short.max_by_key(|(_, _, period)| period.is_some())?;
+    let kept_seconds = reach.age? / 1_000_000;
+    let wanted = match period {
+        Some(seconds) => format!("{seconds} s"),
+        None => "the usual 24 hours".to_owned(),
+    };
+    let message = format!("there is space to keep {what} for only {kept_seconds} s, instead of {wanted}");
     Some(Warning::new(WarningKind::Retention, period.is_some(), message))
 }
 
@@ -155,32 +203,43 @@ fn clock(&ClockStatus { offset_ms, is_disputed, log_ahead_ms }: &ClockStatus) ->
         (true, format!("the last block is {} s ahead of the clock, so log time stands still", log_ahead_ms / 1000))
     } else if is_disputed {
         (true, "no quorum of the voters agrees with this replica's clock".to_owned())
-    } else {
-        let seconds = Some(offset_ms.unsigned_abs()).filter(|offset| *offset >= SKEW_MS)? / 1000;
+    } else if offset_ms.unsigned_abs() >= SKEW_MS {
+        let seconds = offset_ms.unsigned_abs() / 1000;
         let side = if offset_ms > 0 { "ahead of" } else { "behind" };
         (false, format!("the clock is {seconds} s {side} the time of the service"))
+    } else {
+        return None;
     };
     Some(Warning::new(WarningKind::Clock, is_reached, message))
 }
 
 /// The log counts as free, because the replica compacts it when space is short.
 fn disk(resources: &Resources, log_bytes: u64, snapshot_bytes: u64) -> Option<Warning> {
-    let (free, total) = (resources.disk_free_bytes, resources.disk_total_bytes);
-    let is_near = free.saturating_add(log_bytes) < (total / 3).min(SPARE_BYTES + 2 * snapshot_bytes);
-    let message = || format!("the volume has {} of {} MiB free", free >> 20, total >> 20);
-    is_near.then(|| Warning::new(WarningKind::Disk, false, message()))
+    let free = resources.disk_free_bytes;
+    let total = resources.disk_total_bytes;
+    let wanted = (total / 3).min(SPARE_BYTES + 2 * snapshot_bytes);
+    if free.saturating_add(log_bytes) >= wanted {
+        return None;
+    }
+    let message = format!("the volume has {} of {} MiB free", free >> 20, total >> 20);
+    Some(Warning::new(WarningKind::Disk, false, message))
 }
 
 fn inodes(resources: &Resources, snapshot_bytes: u64) -> Option<Warning> {
-    let free = resources.free_inodes.filter(|free| *free < SPARE_INODES + 2 * snapshot_bytes / CHUNK_BYTES)?;
+    let free = resources.free_inodes?;
+    let wanted = SPARE_INODES + 2 * snapshot_bytes / CHUNK_BYTES;
+    if free >= wanted {
+        return None;
+    }
     Some(Warning::new(WarningKind::Inodes, resources.lacks_inodes(), format!("the volume has {free} free inodes")))
 }
 
 /// Only anonymous memory counts, because the kernel can drop the rest. Other systems than Linux give no warning.
 fn memory(limit_bytes: u64) -> Option<Warning> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let used = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.split_whitespace().next()?;
-    count(WarningKind::Memory, "MiB of memory", used.parse::<u64>().ok()?.div_ceil(1024), limit_bytes >> 20)
+    let field = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
+    let used_kib: u64 = field.split_whitespace().next()?.parse().ok()?;
+    count(WarningKind::Memory, "MiB of memory", used_kib.div_ceil(1024), limit_bytes >> 20)
 }
 
 /// The limit may have been lowered after the activation, or an earlier release may have accepted it.

@@ -17,14 +17,14 @@ const CONFIRM_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns once two consecutive checks find the directory missing. A check that hangs does not count as missing.
 pub(crate) async fn until_lost(disk: &Arc<FileDisk>) {
-    let mut missed = false;
+    let mut was_gone = false;
     loop {
-        sleep(if missed { CONFIRM_DELAY } else { CHECK_INTERVAL }).await;
+        sleep(if was_gone { CONFIRM_DELAY } else { CHECK_INTERVAL }).await;
         let disk = Arc::clone(disk);
         let is_gone = blocking(move || disk.is_gone()).await;
-        if is_gone && missed {
+        if is_gone && was_gone {
             return;
         }
-        missed = is_gone;
+        was_gone = is_gone;
     }
 }

@@ -22,13 +22,13 @@ use tokio::task::JoinHandle;
 use crate::args::Args;
 use crate::error::{RunError, system};
 use crate::metrics::Metrics;
-use crate::process::{Endings, Process};
+use crate::process::{ExitReasons, Process};
 use crate::{core, disk_probe, host, key};
 
 /// A replica process without its front ends.
 pub struct Runtime {
     process: Arc<Process>,
-    endings: Endings,
+    exit_reasons: ExitReasons,
     peer_server: JoinHandle<()>,
 }
 
@@ -56,14 +56,14 @@ impl Runtime {
     /// Opens the log, and runs the replica until `signal` completes or the replica cannot continue.
     #[inline(never)]
     pub fn run_until<'a>(&'a mut self, signal: BoxFuture<'a, ()>) -> BoxFuture<'a, Result<(), RunError>> {
-        Box::pin(run(&self.process, &mut self.endings, signal))
+        Box::pin(run(&self.process, &mut self.exit_reasons, signal))
     }
 
     /// Transfers leadership, waits for the task that serves the `clients`, and stops the threads.
     #[inline(never)]
     pub fn shut_down(self, clients: JoinHandle<()>, second_signal: BoxFuture<'_, ()>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let Runtime { process, endings: _endings, peer_server } = self;
+            let Runtime { process, exit_reasons: _exit_reasons, peer_server } = self;
             shutdown::begin(&process, second_signal).await;
             shutdown::close(&process, clients, peer_server).await;
         })
@@ -75,6 +75,7 @@ async fn open(args: Args) -> Result<(Runtime, ClientSide), RunError> {
     let token = args.admin_token()?;
     let metrics = Arc::new(Metrics::new());
     let tls = start_tls(&args, &metrics)?;
+
     let clients = bind("clients", args.client_listen, "--client-listen").await?;
     let web = match args.web_listen {
         Some(address) => Some(bind("users", address, "--web-listen").await?),
@@ -86,7 +87,8 @@ async fn open(args: Args) -> Result<(Runtime, ClientSide), RunError> {
     let peers = peers.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
     let metrics_listener = bind("metrics", args.metrics_listen, "--metrics-listen").await?;
 
-    let (dir, fault_model) = (args.data_dir.clone(), args.fault_model);
+    let dir = args.data_dir.clone();
+    let fault_model = args.fault_model;
     let (disk, key, startup_identity) = blocking(move || key::open(&dir, fault_model)).await?;
 
     let bound = clients.local_addr().map_err(system("read the address of the client port"))?;
@@ -98,16 +100,21 @@ async fn open(args: Args) -> Result<(Runtime, ClientSide), RunError> {
         data_dir = %args.data_dir.display(),
         "starting replica"
     );
+
     let (queue, inlet) = ClientQueue::new(&client_limits);
-    let (process, endings) =
+    let (process, exit_reasons) =
         Process::new(args, bound, (disk, key, startup_identity), metrics, tls, core_runtime, inlet);
     let ingress = Arc::new(host::ingress(&process, queue, token, client_limits));
     let client_side = ClientSide { ingress, tls: process.tls.clone(), clients, web, metrics: metrics_listener };
     let peer_server = peer_port::start(&process, peers, client_limits.peer_connections);
-    Ok((Runtime { process, endings, peer_server }, client_side))
+    Ok((Runtime { process, exit_reasons, peer_server }, client_side))
 }
 
-async fn run(process: &Arc<Process>, endings: &mut Endings, signal: BoxFuture<'_, ()>) -> Result<(), RunError> {
+async fn run(
+    process: &Arc<Process>,
+    exit_reasons: &mut ExitReasons,
+    signal: BoxFuture<'_, ()>,
+) -> Result<(), RunError> {
     if process.key.get().is_some() {
         tokio::spawn(key::destroy_when_removed(Arc::clone(process), Arc::clone(&process.disk)));
     }
@@ -115,8 +122,8 @@ async fn run(process: &Arc<Process>, endings: &mut Endings, signal: BoxFuture<'_
 
     tokio::select! {
         () = signal => Ok(()),
-        error = endings.failures.recv() => Err(error.expect("the process holds a sender")),
-        reason = endings.retirements.recv() => {
+        error = exit_reasons.failures.recv() => Err(error.expect("the process holds a sender")),
+        reason = exit_reasons.retirements.recv() => {
             Err(process.record_retirement(reason.expect("the process holds a sender")).await)
         }
         never = disk_probe::run(process) => match never {},
@@ -139,10 +146,9 @@ fn start_tls(args: &Args, metrics: &Metrics) -> Result<Option<Arc<Tls>>, RunErro
     let Some(directory) = &args.tls_dir else { return Ok(None) };
     // Another site's admin could give an empty replica a false genesis, or keep a leader from leading.
     let has_own_admins = args.is_byzantine() && !args.site_addresses.is_empty();
-    Tls::start(directory, |port| args.requires_tls(port), has_own_admins, &metrics.tls).map(Some).map_err(|error| {
-        match error {
-            TlsStartError::Certificates(reason) => RunError::Option { option: "--tls-dir", reason },
-            TlsStartError::Thread(source) => system("start a thread")(source),
-        }
-    })
+    match Tls::start(directory, |port| args.requires_tls(port), has_own_admins, &metrics.tls) {
+        Ok(tls) => Ok(Some(tls)),
+        Err(TlsStartError::Certificates(reason)) => Err(RunError::Option { option: "--tls-dir", reason }),
+        Err(TlsStartError::Thread(source)) => Err(system("start a thread")(source)),
+    }
 }

@@ -29,17 +29,19 @@ pub(crate) async fn begin(process: &Process, second_signal: BoxFuture<'_, ()>) {
     process.stage.send_replace(Stage::ShuttingDown);
     if let Some(running) = process.running() {
         tokio::select! {
-            () = step_aside(running, process.args.shutdown_delay()) => {}
+            () = transfer_and_wait(running, process.args.shutdown_delay()) => {}
             () = second_signal => tracing::warn!("received a second signal; skipping the leadership transfer"),
         }
     }
     process.stage.send_replace(Stage::Draining);
 }
 
-async fn step_aside(running: &Running, delay: Duration) {
+/// Transfers leadership, and meanwhile keeps serving for `delay`, or until no peer is connected.
+async fn transfer_and_wait(running: &Running, delay: Duration) {
     // Without a peer, the clients have no other replica to move to.
     let (_, waited) = tokio::join!(transfer_leadership(running), timeout(delay, until_alone(running)));
-    if waited.is_err() && !delay.is_zero() {
+    let has_waited_in_full = waited.is_err() && !delay.is_zero();
+    if has_waited_in_full {
         // An election during the delay may have chosen this replica again.
         transfer_leadership(running).await;
     }
@@ -73,13 +75,20 @@ async fn transfer_leadership(running: &Running) {
 
 /// Drains the requests in flight, then closes the peer port and stops the threads.
 pub(crate) async fn close(process: &Arc<Process>, mut clients: JoinHandle<()>, peers: JoinHandle<()>) {
-    let drained = timeout(DRAIN_TIMEOUT.max(process.args.shutdown_delay()), &mut clients).await.is_ok();
+    let drain_timeout = DRAIN_TIMEOUT.max(process.args.shutdown_delay());
+    let drained = timeout(drain_timeout, &mut clients).await.is_ok();
     if !drained {
         tracing::info!("timed out draining clients; they must retry on another replica");
     }
+
     process.stage.send_replace(Stage::Stopped);
-    let open = [peers].into_iter().chain((!drained).then_some(clients));
+    let mut open = vec![peers];
+    // A task that has finished must not be awaited again.
+    if !drained {
+        open.push(clients);
+    }
     let _ = timeout(CLOSE_TIMEOUT, futures::future::join_all(open)).await;
+
     let stopping = Arc::clone(process);
     let threads = blocking(move || stopping.stop_threads());
     if timeout(DRAIN_TIMEOUT, threads).await.is_err() {

@@ -50,21 +50,23 @@ pub(crate) fn start<D: Disk>(
     let allocator = writer.allocator();
     // Allocate before the replica can vote, because zero-filling may take longer than the election timeout.
     allocate_ahead(&allocator, &*disk);
-    let (missing, missed) = sync_channel(1);
+
+    let (request_allocation, allocation_requests) = sync_channel(1);
     let ahead_disk = Arc::clone(&disk);
     let ahead = thread::Builder::new().name("wal-ahead".to_owned()).spawn(move || {
         let _guard = ExitOnPanic;
-        allocate(&allocator, &*ahead_disk, &missed);
+        allocate_on_request(&allocator, &*ahead_disk, &allocation_requests);
     })?;
     let thread = thread::Builder::new().name("wal".to_owned()).spawn(move || {
         let _guard = ExitOnPanic;
-        write(writer, &*disk, &queue, &done, &metrics, missing);
+        write(writer, &*disk, &queue, &done, &metrics, request_allocation);
         // The allocator thread holds the data directory's lock, which the next process needs.
         ahead.join().expect("a panic would have exited the process");
     })?;
     Ok((batches, thread))
 }
 
+/// Carries out a compaction, and exits the process if that fails.
 fn compact_log<D: Disk>(writer: &mut Writer<D>, compaction: &Compaction) {
     match writer.compact(compaction) {
         Ok(freed) => tracing::debug!(
@@ -77,22 +79,26 @@ fn compact_log<D: Disk>(writer: &mut Writer<D>, compaction: &Compaction) {
     }
 }
 
-/// The main loop of the `wal` thread. It signals `missing` when the next segment must be allocated.
+/// The main loop of the `wal` thread. It signals `request_allocation` when the next segment must be allocated.
 fn write<D: Disk>(
     mut writer: Writer<D>,
     disk: &D,
     queue: &Receiver<Work>,
     done: &UnboundedSender<Control>,
     metrics: &Metrics,
-    missing: SyncSender<()>,
+    request_allocation: SyncSender<()>,
 ) {
-    let (mut deferred, mut compacting) = (VecDeque::new(), None);
+    // The work that has arrived while a commit waited for disk space. It precedes everything in `queue`.
+    let mut deferred = VecDeque::new();
+    // The unfinished compaction, which proceeds while there is no other work.
+    let mut compacting = None;
     let mut marker_timer = MarkerTimer::new(Instant::now());
-    while let Some(work) = deferred
-        .pop_front()
-        .or_else(|| compact_until_work(&mut writer, &mut compacting, &marker_timer, queue))
-        .or_else(|| next(&mut writer, &mut marker_timer, queue))
-    {
+    loop {
+        let work = deferred
+            .pop_front()
+            .or_else(|| compact_until_work(&mut writer, &mut compacting, &marker_timer, queue))
+            .or_else(|| wait_for_work(&mut writer, &mut marker_timer, queue));
+        let Some(work) = work else { return };
         let (prepared, commands) = match work {
             Work::Commit { prepared, commands } => (prepared, commands),
             Work::Compact(compaction) => {
@@ -104,10 +110,12 @@ fn write<D: Disk>(
                 continue;
             }
         };
+
         let started = Instant::now();
         if let Some(segment) = prepared.started_segment()
             && !make_next(&writer.allocator())
         {
+            // The disk has no space for the batch's segment. The last marker must not stay unsynced during the wait.
             flush_marker(&mut writer);
             // Only a full disk makes a commit wait for a whole compaction, which can take seconds.
             if let Some(compaction) = compacting.take() {
@@ -120,6 +128,7 @@ fn write<D: Disk>(
         if let Err(error) = writer.commit(&prepared) {
             stop(&error);
         }
+
         let finished = Instant::now();
         marker_timer.on_commit(started, finished);
         let elapsed = finished - started;
@@ -131,26 +140,33 @@ fn write<D: Disk>(
         if commands > 0 {
             metrics.requests_per_sync.observe(commands as f64);
         }
+
         if done.send(Control::Written(prepared.seq())).is_err() {
             return;
         }
         if writer.needs_spare() {
             // If the channel is full, a request is already pending.
-            let _ = missing.try_send(());
+            let _ = request_allocation.try_send(());
         }
     }
 }
 
 /// Drops one segment at a time until other work arrives, so that a commit does not wait for a whole compaction.
+/// Returns that work, or `None` once there is nothing to compact.
 fn compact_until_work<D: Disk>(
     writer: &mut Writer<D>,
     compacting: &mut Option<Compaction>,
     marker_timer: &MarkerTimer,
     queue: &Receiver<Work>,
 ) -> Option<Work> {
-    loop {
-        compact_log(writer, &compacting.as_ref()?.keeping(writer.first_segment() + 1));
-        compacting.take_if(|compaction| compaction.first_kept() <= writer.first_segment());
+    while let Some(compaction) = compacting {
+        let oldest_segment_only = compaction.keeping(writer.first_segment() + 1);
+        compact_log(writer, &oldest_segment_only);
+        let is_finished = compaction.first_kept() <= writer.first_segment();
+        if is_finished {
+            *compacting = None;
+        }
+
         if let Ok(work) = queue.try_recv() {
             return Some(work);
         }
@@ -158,17 +174,23 @@ fn compact_until_work<D: Disk>(
             flush_marker(writer);
         }
     }
+    None
 }
 
 /// Waits for the next work item, and syncs the last batch's marker if the log stays idle. Returns `None` once the
 /// sender is dropped.
-fn next<D: Disk>(writer: &mut Writer<D>, marker_timer: &mut MarkerTimer, queue: &Receiver<Work>) -> Option<Work> {
+fn wait_for_work<D: Disk>(
+    writer: &mut Writer<D>,
+    marker_timer: &mut MarkerTimer,
+    queue: &Receiver<Work>,
+) -> Option<Work> {
     if writer.has_unsynced_marker() {
         let until_due = marker_timer.deadline().saturating_duration_since(Instant::now());
         if let Ok(work) = queue.recv_timeout(until_due) {
             return Some(work);
         }
         flush_marker(writer);
+        // Whatever is queued by now has waited for that sync.
         if let Ok(work) = queue.try_recv() {
             if matches!(work, Work::Commit { .. }) {
                 marker_timer.on_batch_delayed();
@@ -205,7 +227,8 @@ fn wait_for_segment<D: Disk>(
             Ok(Work::Compact(compaction)) => {
                 // Only the last written segment must stay until the waiting batch is durable.
                 compact_log(writer, &compaction.keeping(segment - 1));
-                if compaction.first_kept() >= segment {
+                let has_remainder = compaction.first_kept() >= segment;
+                if has_remainder {
                     deferred.push_back(Work::Compact(compaction));
                 }
             }
@@ -223,12 +246,14 @@ fn wait_for_segment<D: Disk>(
 /// Allocates the next segment if there is a spare or enough free space. A failing attempt would briefly take the space
 /// that a snapshot needs.
 fn retry_allocation<D: Disk>(allocator: &Allocator<D>, disk: &D) -> bool {
-    (allocator.spares().1 > 0 || has_free_segments(allocator, disk, 1)) && make_next(allocator)
+    let (_, spares) = allocator.spares();
+    let may_succeed = spares > 0 || has_free_segments(allocator, disk, 1);
+    may_succeed && make_next(allocator)
 }
 
 /// The main loop of the `wal-ahead` thread.
-fn allocate<D: Disk>(allocator: &Allocator<D>, disk: &D, missed: &Receiver<()>) {
-    while let Ok(()) = missed.recv() {
+fn allocate_on_request<D: Disk>(allocator: &Allocator<D>, disk: &D, requests: &Receiver<()>) {
+    while let Ok(()) = requests.recv() {
         if !allocate_ahead(allocator, disk) {
             thread::sleep(DISK_FULL_RETRY);
         }
@@ -240,8 +265,11 @@ fn allocate_ahead<D: Disk>(allocator: &Allocator<D>, disk: &D) -> bool {
     has_free_segments(allocator, disk, 2) && make_next(allocator)
 }
 
+/// Returns whether the disk has space for `count` segments. A disk that cannot report its free space counts as having
+/// it.
 fn has_free_segments<D: Disk>(allocator: &Allocator<D>, disk: &D, count: u64) -> bool {
-    disk.free().ok().is_none_or(|free| free >= count * allocator.segment_bytes())
+    let Ok(free) = disk.free() else { return true };
+    free >= count * allocator.segment_bytes()
 }
 
 /// Allocates the next segment. Returns false if the disk is full.

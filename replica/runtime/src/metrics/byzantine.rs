@@ -39,7 +39,8 @@ struct FaultLabels {
 impl ByzantineMetrics {
     pub(super) fn observe_status(&self, status: &Status) {
         let Some(byzantine) = &status.byzantine else { return };
-        let members = byzantine.evidence.iter().filter_map(|it| status.membership.newest.slot_of(it.offender()));
+        let members =
+            byzantine.evidence.iter().filter_map(|evidence| status.membership.newest.slot_of(evidence.offender()));
         self.faulty_members.set(signed(members.count() as u64));
         self.round.set(byzantine.round.into());
         self.buffered_bytes.set(signed(byzantine.buffered_bytes as u64));

@@ -282,6 +282,7 @@ impl Metrics {
         let mut metrics = Self::register(registry.sub_registry_with_prefix(PREFIX));
         metrics.registry = registry;
         metrics.usage.observe_warnings(&[]);
+        // Creating a series exports it at zero.
         for reason in REFUSAL_REASONS {
             drop(metrics.refusals.get_or_create(&ReasonLabel { reason }));
         }
@@ -312,24 +313,31 @@ impl Metrics {
         self.committed.set(signed(status.committed.get()));
         self.applied.set(signed(status.applied.get()));
         self.lag.set(signed(status.leader_head.map_or(0, |head| head.above(status.applied))));
+
         self.observe_membership(status);
         self.usage.observe_status(status);
         self.byzantine.observe_status(status);
         self.links.observe_status(status);
         self.peer_traffic.observe_status(status);
+
         self.sessions.set(signed(status.machine.sessions as u64));
         self.reply_bytes.set(signed(status.machine.reply_bytes));
         self.keys.set(signed(status.machine.keys as u64));
         self.open_requests.set(signed(status.requests as u64));
         self.queued_bytes.set(signed(status.queued_bytes as u64));
         self.log_bytes.set(signed(status.log_bytes));
-        let advance = |counter: &Counter, last: &AtomicU64, now: u64| {
-            counter.inc_by(now.saturating_sub(last.swap(now, Ordering::Relaxed)));
+
+        // The engine reports totals, and a counter can only be increased.
+        let advance = |counter: &Counter, last: &AtomicU64, total: u64| {
+            let previous = last.swap(total, Ordering::Relaxed);
+            counter.inc_by(total.saturating_sub(previous));
         };
         advance(&self.executed, &self.last.executed, status.machine.executed);
         advance(&self.answered_from_table, &self.last.answered_from_table, status.machine.answered_from_table);
         advance(&self.evictions, &self.last.evictions, status.machine.evictions);
-        let (snapshots, last) = (&status.snapshots, &self.last);
+
+        let snapshots = &status.snapshots;
+        let last = &self.last;
         self.snapshot_height.set(signed(snapshots.newest.map_or(0, Height::get)));
         self.snapshot_agreed_height.set(signed(snapshots.agreed.map_or(0, Height::get)));
         self.log_begins_above.set(signed(snapshots.log_begins_above.get()));
@@ -341,6 +349,7 @@ impl Metrics {
         advance(&self.snapshots_installed, &last.snapshots_installed, counters.installed);
         advance(&self.snapshot_install_failures, &last.snapshot_install_failures, counters.not_installed);
         advance(&self.snapshot_chunks_served, &last.snapshot_chunks_served, counters.served);
+
         let state = status.divergence.as_ref().map_or(StateDoubt::Over, |divergence| divergence.state);
         self.fenced.set(i64::from(matches!(state, StateDoubt::Fenced | StateDoubt::FencedAgain)));
         self.state_suspect.set(i64::from(matches!(state, StateDoubt::Open | StateDoubt::OpenAgain)));
@@ -355,12 +364,14 @@ impl Metrics {
         let voters = status.membership.newest.voters().len();
         self.voters.set(signed(voters as u64));
         self.standbys.set(signed(status.membership.newest.standbys().len() as u64));
+
         // The leader is not marked as connected to itself, so count it separately.
         let others = status.members.iter().filter(|member| member.votes && member.slot != status.slot);
         let connected = if leads { 1 + others.filter(|member| member.connected).count() } else { 0 };
         self.voters_connected.set(signed(connected as u64));
         let spare = connected.saturating_sub(status.membership.newest.quorum());
         self.failures_tolerated.set(signed(spare as u64));
+
         let mut last = self.last.view.lock().unwrap_or_else(PoisonError::into_inner);
         let (view_before, leader_before) = last.unwrap_or((status.view, None));
         if view_before != status.view {

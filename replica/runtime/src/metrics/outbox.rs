@@ -34,9 +34,15 @@ impl OutboxMetrics {
     pub fn observe(&self, status: &OutboxStatus) {
         let set = |family: &Family<DestinationLabel, Gauge>, value: fn(&Backlog) -> u64| {
             family.clear();
-            let declared = status.declaration.destinations.iter().map(|destination| (&destination.name, 0));
-            for (name, value) in declared.chain(status.backlogs.iter().map(|it| (&it.destination, value(it)))) {
-                family.get_or_create(&DestinationLabel { destination: name.clone() }).set(signed(value));
+            let set_one = |destination: &String, value: u64| {
+                family.get_or_create(&DestinationLabel { destination: destination.clone() }).set(signed(value));
+            };
+            // A declared destination has a series even if it has no backlog.
+            for destination in &status.declaration.destinations {
+                set_one(&destination.name, 0);
+            }
+            for backlog in &status.backlogs {
+                set_one(&backlog.destination, value(backlog));
             }
         };
         set(&self.messages, |backlog| backlog.messages);

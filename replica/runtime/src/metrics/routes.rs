@@ -110,7 +110,8 @@ impl RouteMetrics {
 
     /// Labels the routes of this description from now on, and drops the series of all others.
     pub fn describe(&self, description: &[u8]) {
-        let (description, mut table) = (serde_json::from_slice(description).unwrap_or(Value::Null), Table::default());
+        let description = serde_json::from_slice(description).unwrap_or(Value::Null);
+        let mut table = Table::default();
         for (kind, label) in CallKind::ALL {
             let described = match kind {
                 CallKind::Call => description["calls"].as_object(),
@@ -118,21 +119,33 @@ impl RouteMetrics {
                 _ => None,
             };
             let names = described.into_iter().flat_map(|routes| routes.keys()).map(String::as_str);
-            for name in names.filter(|name| name.len() <= route::NAME_BYTES_MAX).take(ROUTES_MAX).chain([""]) {
+            let labelled = names.filter(|name| name.len() <= route::NAME_BYTES_MAX).take(ROUTES_MAX);
+            // The empty name stands for any other route.
+            for name in labelled.chain([""]) {
                 let labels = RouteLabels { kind: label, route: name.to_owned() };
                 let calls = self.calls.get_or_create_owned(&labels);
                 let series = Series { calls, seconds: self.seconds.get_or_create_owned(&labels), labels };
                 table.0[kind as usize].insert(name.to_owned(), Arc::new(series));
             }
         }
+
         let table = Arc::new(table);
         let old =
             std::mem::replace(&mut *self.table.lock().unwrap_or_else(PoisonError::into_inner), Arc::clone(&table));
-        let gone = old.0.iter().zip(&table.0).flat_map(|(old, new)| old.iter().filter(|it| !new.contains_key(it.0)));
-        for (_, series) in gone {
-            self.calls.remove(&series.labels);
-            self.seconds.remove(&series.labels);
-            FailureCode::ALL.iter().for_each(|code| _ = self.failures.remove(&series.labels.with(*code)));
+        for (old_routes, new_routes) in old.0.iter().zip(&table.0) {
+            for (name, series) in old_routes {
+                if !new_routes.contains_key(name) {
+                    self.remove_series(&series.labels);
+                }
+            }
+        }
+    }
+
+    fn remove_series(&self, labels: &RouteLabels) {
+        self.calls.remove(labels);
+        self.seconds.remove(labels);
+        for &code in FailureCode::ALL {
+            self.failures.remove(&labels.with(code));
         }
     }
 
@@ -145,6 +158,7 @@ impl RouteMetrics {
         self.replayed.store(height.get(), Ordering::Relaxed);
     }
 
+    /// Returns whether no earlier process has counted the calls of this block.
     pub fn is_new(&self, height: Height) -> bool {
         height.get() > self.replayed.load(Ordering::Relaxed)
     }

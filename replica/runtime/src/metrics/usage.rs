@@ -31,7 +31,11 @@ metrics! {
 impl UsageMetrics {
     pub fn observe_warnings(&self, warnings: &[Warning]) {
         for kind in WarningKind::ALL {
-            let level = warnings.iter().find(|it| it.kind == *kind).map_or(0, |it| 1 + i64::from(it.is_reached));
+            let level = match warnings.iter().find(|warning| warning.kind == *kind) {
+                None => 0,
+                Some(warning) if warning.is_reached => 2,
+                Some(_) => 1,
+            };
             self.warnings.get_or_create(&[("kind", kind.name())]).set(level);
         }
     }

@@ -31,8 +31,13 @@ const SEGMENTS_PER_VOLUME: u64 = 12;
 
 /// Returns the size of new log segments: `configured`, or less on a volume that would hold too few of them.
 pub(crate) fn segment_bytes(configured: u64, volume_bytes: Option<u64>) -> u64 {
-    let fitting = |volume: u64| 1 << (volume / SEGMENTS_PER_VOLUME).max(SEGMENT_BYTES_MIN).ilog2();
-    volume_bytes.filter(|bytes| *bytes > 0).map_or(configured, |volume| configured.min(fitting(volume)))
+    let volume = match volume_bytes {
+        None | Some(0) => return configured,
+        Some(bytes) => bytes,
+    };
+    let fitting = (volume / SEGMENTS_PER_VOLUME).max(SEGMENT_BYTES_MIN);
+    let power_of_two = 1 << fitting.ilog2();
+    configured.min(power_of_two)
 }
 
 /// The running thread.
@@ -52,10 +57,12 @@ impl Monitor {
         let mut meter = Meter { disk, allocator, control, memory_bytes: lockstep_wasm::memory_limit() };
         let snapshot_bytes = status.borrow().machine.snapshot_bytes;
         meter.report(snapshot_bytes);
+
         let (stop, stopped) = channel();
         let thread = thread::Builder::new().name("resources".to_owned()).spawn(move || {
             let _guard = ExitOnPanic;
-            let (mut trimmer, mut intervals) = (Trimmer::default(), 0_u64);
+            let mut trimmer = Trimmer::default();
+            let mut intervals = 0_u64;
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 intervals += 1;
                 if intervals.is_multiple_of(MEMORY_INTERVALS) {
@@ -90,6 +97,7 @@ struct Meter {
 }
 
 impl Meter {
+    /// Sends a measurement to the engine, then adapts the spare segments and the reserve to the free space.
     fn report(&self, snapshot_bytes: u64) {
         let (disk_total_bytes, disk_free_bytes) = match (self.disk.size(), self.disk.free()) {
             // Some file systems report no size.
@@ -98,7 +106,8 @@ impl Meter {
             _ => return,
         };
         let (active_segment, spare_segments) = self.allocator.spares();
-        let (memory_bytes, free_inodes) = (self.memory_bytes, self.disk.free_inodes());
+        let memory_bytes = self.memory_bytes;
+        let free_inodes = self.disk.free_inodes();
         let resources =
             Resources { memory_bytes, disk_total_bytes, disk_free_bytes, active_segment, spare_segments, free_inodes };
         // The core loop may have stopped already.
@@ -106,11 +115,16 @@ impl Meter {
 
         let segment_bytes = self.allocator.segment_bytes();
         let limit = spares::limit(spare_segments, segment_bytes, snapshot_bytes, disk_free_bytes);
-        // The next measurement must not be late.
+        // Each call deletes one surplus segment. The next measurement must not be late, so some may have to wait for
+        // it.
         let until = Instant::now() + INTERVAL;
-        while self.allocator.keep_spares(limit).unwrap_or_else(|error| log_writer::stop(&error))
-            && Instant::now() < until
-        {}
+        loop {
+            let has_deleted = self.allocator.keep_spares(limit).unwrap_or_else(|error| log_writer::stop(&error));
+            if !has_deleted || Instant::now() >= until {
+                break;
+            }
+        }
+
         if disk_free_bytes >= segment_bytes {
             // The next measurement tries again.
             let _ = self.disk.hold_ballast(segment_bytes / 16);

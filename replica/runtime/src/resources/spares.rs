@@ -14,7 +14,8 @@ const FREE_SEGMENTS: u64 = 4;
 pub(super) fn limit(spares: u64, segment_bytes: u64, snapshot_bytes: u64, free_bytes: u64) -> usize {
     let useful = scaled_interval(snapshot_bytes, u64::MAX) / segment_bytes + SPARES as u64;
     let needed = FREE_SNAPSHOTS * snapshot_bytes + FREE_SEGMENTS * segment_bytes;
-    let fitting = free_bytes.saturating_add(spares * segment_bytes).saturating_sub(needed) / segment_bytes;
+    let free_without_spares = free_bytes.saturating_add(spares * segment_bytes);
+    let fitting = free_without_spares.saturating_sub(needed) / segment_bytes;
     useful.min(fitting) as usize
 }
 

@@ -25,11 +25,17 @@ impl Trimmer {
 
     fn observe(&mut self, state_bytes: u64, snapshots: u64) -> bool {
         self.peak_bytes = self.peak_bytes.max(state_bytes);
-        if self.peak_bytes - state_bytes >= (self.peak_bytes / 4).max(SHRINKAGE_MIN) {
-            (self.peak_bytes, self.snapshots_at_release) = (state_bytes, Some(snapshots));
+        let shrinkage = self.peak_bytes - state_bytes;
+        if shrinkage >= (self.peak_bytes / 4).max(SHRINKAGE_MIN) {
+            self.peak_bytes = state_bytes;
+            self.snapshots_at_release = Some(snapshots);
             return true;
         }
-        self.snapshots_at_release.take_if(|before| *before != snapshots).is_some()
+        let has_snapshot_ended = self.snapshots_at_release.is_some_and(|before| before != snapshots);
+        if has_snapshot_ended {
+            self.snapshots_at_release = None;
+        }
+        has_snapshot_ended
     }
 }
 

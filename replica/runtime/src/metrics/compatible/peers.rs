@@ -62,7 +62,13 @@ impl PeerTraffic {
     }
 
     pub(super) fn register(&self, registry: &mut Registry, scrape: &EtcdScrape<'_>, status: &Status) {
-        let [mut known, mut active, mut sent, mut received, mut failures, mut seconds]: [Rows; 6] = Default::default();
+        let mut known = Rows::default();
+        let mut active = Rows::default();
+        let mut sent = Rows::default();
+        let mut received = Rows::default();
+        let mut failures = Rows::default();
+        let mut seconds = Rows::default();
+
         for member in &status.members {
             let label = |name| (name, scrape.label_of(member.replica));
             let pair = vec![("Local", scrape.label_of(scrape.replica)), label("Remote")];
@@ -70,6 +76,7 @@ impl PeerTraffic {
             if member.slot == status.slot {
                 continue;
             }
+
             let is_active = status.links.iter().any(|link| link.peer == member.slot);
             active.push(pair, ConstGauge::new(i64::from(is_active)));
             let mut peers = self.lock();
@@ -79,6 +86,7 @@ impl PeerTraffic {
             failures.push(vec![label("To")], ConstCounter::new(peer.failures));
             seconds.push(vec![label("To")], peer.round_trips.clone());
         }
+
         for (name, help, rows) in [
             ("etcd_network_known_peers", "1 for each member, including this replica", known),
             ("etcd_network_active_peers", "1 if the link to a peer works in both directions", active),
