@@ -54,9 +54,10 @@ impl ConsensusView for ByzantineConsensus {
 
     fn membership(&self) -> Membership<'_> {
         let last_change = self.replica.history().changes_from(Epoch::FIRST).last();
-        let height = last_change.map_or(Height::ZERO, |change| change.header.height);
+        let changed_at = last_change.map_or(Height::ZERO, |change| change.header.height);
+        let height = changed_at.max(self.chain().newest_since());
         // A certificate is final, so no later decision needs the vote of a removed member.
-        Membership { configuration: self.config(), height: height.max(self.chain().newest_since()), settled: true }
+        Membership { configuration: self.config(), height, settled: true }
     }
 
     fn peers(&self) -> BTreeSet<Slot> {
@@ -103,16 +104,12 @@ impl ConsensusView for ByzantineConsensus {
         let leader = self.replica.leader().filter(|leader| *leader != self.me());
         // A faulty leader could claim any head.
         let head = BlockRef { height: self.replica.network_head(), ..self.committed() };
+        let leader_progress = leader.and_then(|leader| self.replica.progress(leader));
+        let write_wait = self.replica.oldest_write().map(|since| now.since(since));
         Diagnostics {
             standing: self.replica.standing(),
-            leader_contact: leader
-                .and_then(|leader| self.replica.progress(leader))
-                .map(|(_, heard_at)| (heard_at, head)),
-            disk_stall: self
-                .replica
-                .oldest_write()
-                .map(|since| now.since(since))
-                .filter(|wait| *wait >= self.slow_disk),
+            leader_contact: leader_progress.map(|(_, heard_at)| (heard_at, head)),
+            disk_stall: write_wait.filter(|wait| *wait >= self.slow_disk),
         }
     }
 }

@@ -49,7 +49,9 @@ impl CrashConsensus {
         let report = HeadReport::of(&input);
         let mut effects = self.replica.step(now, input);
         // Consensus rejects the reply to another pre-vote, which an earlier process may have sent.
-        if let Some(report) = report.filter(|_| effects.rejected.is_none()) {
+        if let Some(report) = report
+            && effects.rejected.is_none()
+        {
             check.on_head(report);
         }
         CopyCheck::withhold(&mut effects);

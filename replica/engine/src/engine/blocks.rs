@@ -29,9 +29,12 @@ impl<D: Disk> Engine<D> {
                 continue;
             }
             let blocks = self.read_blocks(now, after, upto)?;
-            // The peer can commit only a block that it has. Naming the last one lets it apply while it fetches the rest.
-            let last = blocks.last().filter(|last| last.height() < self.model.committed().height);
-            let committed = last.map_or(committed, Block::reference);
+            // The peer can commit only a block that it has. Naming the last one lets it apply while it fetches the
+            // rest.
+            let committed = match blocks.last() {
+                Some(last) if last.height() < self.model.committed().height => last.reference(),
+                _ => committed,
+            };
             let blocks = if blocks.is_empty() { Err(FetchRefusal::Nothing) } else { Ok(blocks) };
             self.outbox.send(to, PeerMessage::Consensus(Message::Fetched { after, blocks, committed }));
         }
@@ -45,11 +48,13 @@ impl<D: Disk> Engine<D> {
     /// The log cannot be read. The process must stop.
     pub fn certified_blocks(&mut self, now: Moment, after: Height) -> Result<Vec<CertifiedBlock>, ReadError> {
         let head = self.model.chain().head().height;
-        if !self.is_byzantine() || !(self.model.log_base()..head).contains(&after) {
+        let is_retained = (self.model.log_base()..head).contains(&after);
+        if !self.is_byzantine() || !is_retained {
             return Ok(Vec::new());
         }
         let mut certified = Vec::new();
-        for block in self.read_blocks(now, after, head.min(after.plus(BLOCKS_MAX as u64)))? {
+        let upto = head.min(after.plus(BLOCKS_MAX as u64));
+        for block in self.read_blocks(now, after, upto)? {
             // Damage to a later block may have made the replica compact its log.
             if block.height() <= self.model.log_base() {
                 break;
@@ -73,7 +78,9 @@ impl<D: Disk> Engine<D> {
     /// restart detaches it.
     pub(super) fn read_blocks(&mut self, now: Moment, after: Height, upto: Height) -> Result<Vec<Block>, ReadError> {
         let last = upto.min(self.model.chain().head().height);
-        let (mut blocks, mut bytes, mut height) = (Vec::new(), 0, after.next());
+        let mut blocks = Vec::new();
+        let mut bytes = 0;
+        let mut height = after.next();
         while height <= last && bytes < SERVE_BYTES && blocks.len() < self.limits.serve {
             // One retry absorbs a transient read error.
             let block = match self.log.block(height).or_else(|_| self.log.block(height)) {
@@ -95,12 +102,12 @@ impl<D: Disk> Engine<D> {
     /// Handles a committed block that cannot be read. Once the damage is confirmed, the block is fetched from a peer.
     /// The log is also compacted past it if possible, so that peers are offered a snapshot instead.
     pub(super) fn on_unreadable_block(&mut self, now: Moment, height: Height, error: &ReadError) {
-        let confirmed = self.scrubber.on_unreadable_block(now, height, error, &self.log, &mut self.outbox);
-        if confirmed {
-            self.repair_block(height);
+        let is_confirmed = self.scrubber.on_unreadable_block(now, height, error, &self.log, &mut self.outbox);
+        if !is_confirmed {
+            return;
         }
-        if confirmed
-            && let Some(snapshot) = self.model.offered_snapshot()
+        self.repair_block(height);
+        if let Some(snapshot) = self.model.offered_snapshot()
             && snapshot.block.height >= height
             && !self.divergence.is_halted()
         {

@@ -3,7 +3,7 @@
 use lockstep_bft::Fault;
 use lockstep_consensus::{Message, Moment};
 use lockstep_proof::{Frame, Verified};
-use lockstep_types::{Epoch, FeatureLevel, Slot};
+use lockstep_types::{Epoch, FeatureLevel, Slot, SnapshotRef};
 use lockstep_wal::{BatchSeq, Disk};
 
 use super::Engine;
@@ -86,6 +86,13 @@ pub enum Event {
     },
 }
 
+/// The contents of a [`PeerMessage::Snapshots`].
+struct Announcement {
+    kept: Vec<SnapshotRef>,
+    wants_reply: bool,
+    wants_snapshot: bool,
+}
+
 impl<D: Disk> Engine<D> {
     /// Processes one event. Events must be passed in the order in which they happened.
     pub fn handle(&mut self, now: Moment, event: Event) {
@@ -141,23 +148,7 @@ impl<D: Disk> Engine<D> {
                 }
             }
             Event::Executed(done) => self.on_executed(now, done),
-            Event::PeerConnected(peer, supported) => {
-                self.features.on_peer_connected(peer, supported);
-                if supported < FeatureLevel::CLOCKS {
-                    self.links.close(peer);
-                }
-                self.clock.report_now();
-                self.snapshots.on_peer_connected(peer);
-                self.block_repair.search.on_connected(peer);
-                if self.divergence.is_halted() {
-                    // The peer may have restarted from a snapshot that differs, and must not serve it.
-                    self.announce_snapshots(now, Audience::All);
-                }
-                match &mut self.model {
-                    Model::Crash(crash) => crash.requests.on_peer_connected(peer, supported),
-                    Model::Byzantine(byzantine) => byzantine.on_connected(now, peer, supported),
-                }
-            }
+            Event::PeerConnected(peer, supported) => self.on_peer_connected(now, peer, supported),
             Event::ExpressOpened(peer) => self.links.open(now, peer),
             Event::PeerDisconnected(peer) => {
                 self.links.on_disconnected(peer);
@@ -180,6 +171,27 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    fn on_peer_connected(&mut self, now: Moment, peer: Slot, supported: FeatureLevel) {
+        self.features.on_peer_connected(peer, supported);
+        if supported < FeatureLevel::CLOCKS {
+            // Such a release sends no probes.
+            self.links.close(peer);
+        }
+        self.clock.report_now();
+        self.snapshots.on_peer_connected(peer);
+        self.block_repair.search.on_connected(peer);
+        if self.divergence.is_halted() {
+            // The peer may have restarted from a snapshot that differs, and must not serve it.
+            self.announce_snapshots(now, Audience::All);
+        }
+        match &mut self.model {
+            Model::Crash(crash) => crash.requests.on_peer_connected(peer, supported),
+            Model::Byzantine(byzantine) => byzantine.on_connected(now, peer, supported),
+        }
+    }
+
+    /// Routes a peer's message. The order of the arms matters, because a check of the sender covers only the arms
+    /// below it.
     fn on_peer_message(&mut self, now: Moment, from: Slot, epoch: Epoch, message: PeerMessage) {
         if let PeerMessage::Consensus(Message::HandOver { view, next }) = &message
             && *view == self.model.view()
@@ -188,6 +200,7 @@ impl<D: Disk> Engine<D> {
         {
             self.health.on_appointed(from);
         }
+
         let out = &mut self.outbox;
         match message {
             // The receiver of these acts on the sender's word alone. A signed message counts only as `Event::Verified`.
@@ -214,28 +227,14 @@ impl<D: Disk> Engine<D> {
                 if let Model::Crash(crash) = &self.model {
                     self.snapshots.on_offer(&agreed, &crash.consensus);
                 }
-                let announcement = PeerMessage::Snapshots { kept, wants_reply: false, wants_snapshot: false };
-                self.on_peer_message(now, from, epoch, announcement);
+                let announcement = Announcement { kept, wants_reply: false, wants_snapshot: false };
+                self.on_announcement(now, from, epoch, announcement);
             }
-            _ if !self.model.admits(now, from, epoch) => {
-                // The sender may hold a snapshot that only this replica knows to be agreed.
-                if let (PeerMessage::Snapshots { wants_snapshot: true, .. }, Model::Crash(crash)) =
-                    (message, &self.model)
-                {
-                    self.snapshots.send_offer(from, &crash.consensus, out);
-                }
+            PeerMessage::Snapshots { kept, wants_reply, wants_snapshot } => {
+                self.on_announcement(now, from, epoch, Announcement { kept, wants_reply, wants_snapshot });
             }
 
-            PeerMessage::Snapshots { kept, wants_reply, wants_snapshot } => {
-                self.snapshots.on_announcement(from, kept, wants_reply, self.model.log_base(), out);
-                if wants_snapshot {
-                    if let Model::Crash(crash) = &self.model {
-                        self.snapshots.send_offer(from, &crash.consensus, &mut self.outbox);
-                    }
-                    self.propose_snapshot(now);
-                }
-                self.check_snapshots(now);
-            }
+            _ if !self.model.admits(now, from, epoch) => {}
 
             PeerMessage::Digests { generation, first, digests, acknowledged } => {
                 self.divergence.on_digests(from, generation, first, &digests, acknowledged);
@@ -249,6 +248,28 @@ impl<D: Disk> Engine<D> {
                 self.clock.on_report(now, from, time, self.model.me(), self.model.config());
             }
         }
+    }
+
+    /// Handles a peer's list of its snapshots. A sender that the model does not admit gets at most an offer.
+    fn on_announcement(&mut self, now: Moment, from: Slot, epoch: Epoch, announcement: Announcement) {
+        let Announcement { kept, wants_reply, wants_snapshot } = announcement;
+        let is_admitted = self.model.admits(now, from, epoch);
+        if is_admitted {
+            self.snapshots.on_announcement(from, kept, wants_reply, self.model.log_base(), &mut self.outbox);
+        }
+
+        // Even a sender that is not admitted may hold a snapshot that only this replica knows to be agreed.
+        if wants_snapshot && let Model::Crash(crash) = &self.model {
+            self.snapshots.send_offer(from, &crash.consensus, &mut self.outbox);
+        }
+        if !is_admitted {
+            return;
+        }
+
+        if wants_snapshot {
+            self.propose_snapshot(now);
+        }
+        self.check_snapshots(now);
     }
 
     pub(super) fn on_job_done(&mut self, now: Moment, done: JobDone) {

@@ -27,12 +27,17 @@ impl<D: Disk> Engine<D> {
     /// Applies committed blocks and answers reads, or starts the tasks that do so. Returns whether more work
     /// could start at once.
     pub(super) fn poll_execution(&mut self, now: Moment) -> Result<bool, ReadError> {
-        if let Some(index) = self.model.requests().and_then(|requests| requests.lowest_read_index()) {
+        // Any read index that this process has obtained includes all that was committed before it started.
+        if let Some(requests) = self.model.requests()
+            && let Some(index) = requests.lowest_read_index()
+        {
             self.execution.set_floor(index);
         }
         self.answer_reads(now);
         self.publish_view();
         self.apply_deferred = self.should_defer_apply();
+
+        // Reads can start only between two tasks of blocks, so they get their turn before the next one.
         if self.execution.reads_go_first() && self.execution.is_ready(now) && self.has_reads_to_answer() {
             self.check_digests(now);
             self.publish_view();
@@ -44,6 +49,7 @@ impl<D: Disk> Engine<D> {
             self.publish_view();
             self.outbox.lend_state(self.state().map(Executor::share));
         }
+
         if self.execution.is_ready(now) {
             if !self.has_blocks_to_apply() {
                 self.execution.retry_stall(now);
@@ -57,25 +63,38 @@ impl<D: Disk> Engine<D> {
             self.publish_view();
         }
         self.start_reads(now);
+
         if self.lag.is_due(now) {
             self.lag.check(now, self.standpoint(now));
         }
+        self.update_read_refusal();
+        self.update_fence(now);
+        self.evict_blocks();
+        Ok(self.execution.is_ready(now) && (self.has_blocks_to_apply() || self.has_reads_to_answer()))
+    }
+
+    /// Refuses the pending reads when a reason to refuse reads appears. Later reads are refused as they arrive.
+    #[inline]
+    fn update_read_refusal(&mut self) {
         let refusal = self.read_refusal();
-        if let (false, Some(refusal)) = (std::mem::replace(&mut self.refuses_reads, refusal.is_some()), refusal)
+        let was_refusing = self.refuses_reads;
+        self.refuses_reads = refusal.is_some();
+        if !was_refusing
+            && let Some(refusal) = refusal
             && let Some(requests) = self.model.requests()
         {
             requests.refuse_reads(refusal, &mut self.outbox);
         }
-        self.update_fence(now);
-        self.evict_blocks();
-        Ok(self.execution.is_ready(now) && (self.has_blocks_to_apply() || self.has_reads_to_answer()))
     }
 
     /// The highest block that may be applied.
     fn apply_limit(&self) -> Height {
         let committed = self.model.committed().height;
         let committed = if planted!("committed-too-far") { self.model.chain().head().height } else { committed };
-        self.divergence.apply_limit().map_or(committed, |limit| committed.min(limit))
+        match self.divergence.apply_limit() {
+            Some(limit) => committed.min(limit),
+            None => committed,
+        }
     }
 
     fn has_blocks_to_apply(&self) -> bool {
@@ -95,16 +114,22 @@ impl<D: Disk> Engine<D> {
         }
         let is_replaying = self.execution.blocks_to_rebuild().is_some_and(|blocks| blocks > self.ready_lag_max());
         let is_late = self.lag.is_lasting() || self.health.executes_too_late();
-        (is_replaying || is_late || self.execution.stall().is_some() || self.snapshots.is_fetching())
-            .then_some(Refusal::Rebuilding)
+        if is_replaying || is_late || self.execution.stall().is_some() || self.snapshots.is_fetching() {
+            return Some(Refusal::Rebuilding);
+        }
+        None
     }
 
     /// Returns where this replica stands, if it follows a leader in the crash model.
     fn standpoint(&self, now: Moment) -> Option<Standpoint> {
         let Model::Crash(crash) = &self.model else { return None };
-        self.leader(now).filter(|leader| *leader != self.model.me())?;
+        let leader = self.leader(now)?;
+        if leader == self.model.me() {
+            return None;
+        }
+        let (_, leader_head) = self.model.diagnostics(now).leader_contact?;
         Some(Standpoint {
-            leader_head: self.model.diagnostics(now).leader_contact?.1.height,
+            leader_head: leader_head.height,
             head: self.model.chain().head().height,
             applied: self.execution.applied(),
             usual_lag: self.ready_lag_max(),
@@ -131,9 +156,12 @@ impl<D: Disk> Engine<D> {
 
     /// Reads a bounded number of the blocks that may be applied. They end before a damaged one, which is then fetched.
     fn next_blocks(&mut self, now: Moment) -> Result<Vec<Block>, ReadError> {
-        let count = if self.execution.runs_inline() { usize::MAX } else { BACKGROUND_BLOCKS }.min(self.limits.apply);
-        let (mut blocks, mut bytes, mut height) = (Vec::new(), 0, self.execution.applied().next());
-        while height <= self.apply_limit() && bytes < APPLY_BYTES && blocks.len() < count {
+        let count_max =
+            if self.execution.runs_inline() { self.limits.apply } else { self.limits.apply.min(BACKGROUND_BLOCKS) };
+        let mut blocks = Vec::new();
+        let mut bytes = 0;
+        let mut height = self.execution.applied().next();
+        while height <= self.apply_limit() && bytes < APPLY_BYTES && blocks.len() < count_max {
             let block = match self.log.block(height) {
                 Ok(block) => block,
                 Err(error) if error.may_be_damage() => {
@@ -153,6 +181,7 @@ impl<D: Disk> Engine<D> {
         Ok(blocks)
     }
 
+    /// Executes the next blocks, either at once or as a task for the host.
     fn start_blocks(&mut self, now: Moment) -> Result<(), ReadError> {
         let blocks = self.next_blocks(now)?;
         if blocks.is_empty() {
@@ -161,7 +190,8 @@ impl<D: Disk> Engine<D> {
         }
         if !self.execution.runs_inline() {
             // A repair needs the state, which the snapshot phase of a busy service would never find idle.
-            let (state, health) = (self.execution.executor(), self.divergence.health());
+            let state = self.execution.executor();
+            let health = self.divergence.health();
             self.snapshots.start_repair(now, state, health, self.model.log_base(), &mut self.outbox);
         }
         let task = self.execution.start_blocks(now, blocks);
@@ -173,28 +203,39 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
+    /// Executes the reads whose read index is applied, either at once or as a task for the host.
     fn start_reads(&mut self, now: Moment) {
-        if self.execution.is_ready(now)
-            && self.has_reads_to_answer()
-            && let Some(requests) = self.model.requests()
-        {
-            let reads = requests.take_ready_reads(self.execution.applied());
-            let task = self.execution.start_reads(now, reads, self.clock.read(now).time);
-            if self.execution.is_inline_machine() { self.on_executed(now, task.run()) } else { self.outbox.read(task) }
+        if !self.execution.is_ready(now) || !self.has_reads_to_answer() {
+            return;
+        }
+        let Some(requests) = self.model.requests() else { return };
+        let reads = requests.take_ready_reads(self.execution.applied());
+        let task = self.execution.start_reads(now, reads, self.clock.read(now).time);
+        if self.execution.reads_inline() {
+            self.on_executed(now, task.run());
+        } else {
+            self.outbox.read(task);
         }
     }
 
     /// Handles the end of a task, and then whatever had to wait for it.
     pub(super) fn on_executed(&mut self, now: Moment, done: TaskDone) {
-        let blocks = self.execution.finish(now, done).unwrap_or_else(|fault| {
-            self.give_up_state(now, &fault.into());
-            Vec::new()
-        });
+        let blocks = match self.execution.finish(now, done) {
+            Ok(blocks) => blocks,
+            Err(fault) => {
+                self.give_up_state(now, &fault.into());
+                Vec::new()
+            }
+        };
         if self.execution.is_busy() {
+            // A task of reads has ended while a task of blocks has the state. The rest waits for the end of that one.
             return;
         }
+
         if !blocks.is_empty() {
-            blocks.into_iter().for_each(|block| self.on_block_executed(now, block));
+            for block in blocks {
+                self.on_block_executed(now, block);
+            }
             self.step_applied(now);
         }
         self.answer_reads(now);
@@ -204,6 +245,7 @@ impl<D: Disk> Engine<D> {
         self.check_deferred_snapshots(now);
     }
 
+    /// Passes the results that are due from the tasks of reads to their clients.
     fn answer_reads(&mut self, now: Moment) {
         if now < self.execution.answers_at() {
             return;
@@ -226,11 +268,9 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    fn on_block_executed(
-        &mut self,
-        now: Moment,
-        ExecutedBlock { block, applied, digest, writes, changed, frozen, replies }: ExecutedBlock,
-    ) {
+    /// Gives the results of a block to the host, the components and the clients.
+    fn on_block_executed(&mut self, now: Moment, executed: ExecutedBlock) {
+        let ExecutedBlock { block, applied, digest, writes, changed, frozen, replies } = executed;
         let reference = block.reference();
         self.outbox.report_applied(AppliedBlock {
             block: reference,
@@ -247,7 +287,9 @@ impl<D: Disk> Engine<D> {
         if self.divergence.is_halted() {
             // The block ran only for a comparison. A suspect state yields no replies, and no peer uses its snapshots
             // unless a quorum agrees with them.
-            if let Some(state) = frozen.filter(|_| self.divergence.awaits_snapshot()) {
+            if let Some(state) = frozen
+                && self.divergence.awaits_snapshot()
+            {
                 self.on_snapshot_point(now, &block, &applied.outcomes, &state);
             }
             if let Some(requests) = self.model.requests() {
@@ -255,6 +297,7 @@ impl<D: Disk> Engine<D> {
             }
             return;
         }
+
         self.observer.on_applied(now, &self.execution.summary().tables, &applied.outcomes);
         let has_older_member = self.features.is_known_to_lack(FeatureLevel::QUOTAS, &self.model);
         self.snapshots.on_block_applied(block.body().len(), applied.steps, has_older_member);
@@ -298,7 +341,8 @@ impl<D: Disk> Engine<D> {
         let is_replaying = self.backlog() > BACKLOG_TO_LEAD_MAX && !self.model.is_leader() && !self.is_byzantine();
         let is_fenced = self.divergence.is_fenced() || self.execution.stall().is_some() || is_replaying;
         let is_fenced = is_fenced || (planted!("busy-leader-fenced") && self.execution.is_busy());
-        if std::mem::replace(&mut self.is_fenced, is_fenced) != is_fenced {
+        if is_fenced != self.is_fenced {
+            self.is_fenced = is_fenced;
             self.notify(now, Notice::Fence(is_fenced));
         }
     }
@@ -308,6 +352,7 @@ impl<D: Disk> Engine<D> {
     fn evict_blocks(&mut self) {
         let is_behind = self.backlog() > BACKLOG_IN_MEMORY;
         let must_wait = is_behind || self.divergence.is_halted() || self.execution.stall().is_some();
-        self.log.evict_blocks(if must_wait { self.model.chain().head().height } else { self.execution.applied() });
+        let evict_up_to = if must_wait { self.model.chain().head().height } else { self.execution.applied() };
+        self.log.evict_blocks(evict_up_to);
     }
 }

@@ -24,10 +24,13 @@ impl<D: Disk> Engine<D> {
         self.divergence.is_halted() || self.execution.stall().is_some() || self.snapshots.is_fetching()
     }
 
+    /// Lets the health component compare this replica with its peers.
     pub(super) fn assess_health(&mut self, now: Moment) {
-        let is_unable =
-            self.cannot_execute() || self.model.is_recovering() || self.lag.is_lasting() || self.has_failed_disk_test;
-        let is_unable = is_unable || self.rollback_status().not_ready().is_some();
+        let is_unable = self.cannot_execute()
+            || self.model.is_recovering()
+            || self.lag.is_lasting()
+            || self.has_failed_disk_test
+            || self.rollback_status().not_ready().is_some();
         let is_rebuilding = self.is_rebuilding();
         // The commit pointer is not durable, so after a restart only the head shows how much there is to execute.
         let last_block = if is_rebuilding { self.model.chain().head() } else { self.model.committed() };
@@ -38,11 +41,12 @@ impl<D: Disk> Engine<D> {
             Model::Byzantine(_) => self.model.view().leader == self.model.me(),
         };
         // A Byzantine voter passes its requests to all others.
-        let leader = self.model.leader(now).filter(|_| !self.is_byzantine());
+        let leader = if self.is_byzantine() { None } else { self.model.leader(now) };
+        let leader_round_trip = leader.and_then(|leader| self.links.round_trip_to(now, leader));
         let circumstances = Circumstances {
             config,
             quorum_round_trip: self.links.quorum_round_trip(now, config),
-            leader: leader.and_then(|leader| Some((leader, self.links.round_trip_to(now, leader)?))),
+            leader: leader.zip(leader_round_trip),
             peers: self.links.health_reports(now, config),
             unheard: self.links.unheard_voters(now, config, self.model.me()),
             mib_time: self.links.tested_mib_time(now, config),
@@ -60,7 +64,7 @@ impl<D: Disk> Engine<D> {
         let declines = self.health.should_decline(self.model.config());
         match &mut self.model {
             Model::Crash(crash) => {
-                crash.follow_pace(now, &self.health);
+                crash.update_throttle(now, &self.health);
                 // The clients of a former leader would otherwise wait until it has executed their blocks.
                 if self.health.executes_too_late() && !crash.consensus.is_leader() {
                     crash.requests.on_outcomes_lost(crash.consensus.committed().height, &mut self.outbox);

@@ -26,21 +26,24 @@ impl<D: Disk> Engine<D> {
 
         // Any further request in the block is the admin's.
         let requests = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. })).count();
-        if requests == 1
-            && has_marker(block)
-            && !self.wants_snapshots(now)
-            && !self.snapshots.has_interval_passed(interval)
-        {
+        let is_only_marker = requests == 1 && has_marker(block);
+        if !is_only_marker {
+            return;
+        }
+        let has_own_reason = self.wants_snapshots(now) || self.snapshots.has_interval_passed(interval);
+        if !has_own_reason {
             self.snapshots.set_extra(block.height());
         }
     }
 
     /// Finds the snapshots that may have been extra before a restart.
     pub(super) fn find_extra_snapshots(&mut self) {
-        let (mut height, head) = (self.model.log_base(), self.model.chain().head().height);
+        let head = self.model.chain().head().height;
+        let mut height = self.model.log_base();
         while let Some((_, manifest)) = self.snapshots.catalog().manifest_above(height) {
             height = manifest.block.height;
-            if self.is_byzantine() && height <= head && self.log.block(height).is_ok_and(|block| has_marker(&block)) {
+            let may_have_marker = self.is_byzantine() && height <= head;
+            if may_have_marker && self.log.block(height).is_ok_and(|block| has_marker(&block)) {
                 self.snapshots.set_extra(height);
             }
         }

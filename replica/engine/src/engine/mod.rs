@@ -154,10 +154,10 @@ impl<D: Disk> Engine<D> {
         self.poll_divergence(now);
 
         // 4. Blocks are applied, and reads that waited for them are answered.
-        let applied = self.execution.applied();
+        let applied_before = self.execution.applied();
         let mut more_to_execute = self.poll_execution(now)?;
         // Byzantine consensus may have waited for these blocks, or need a timer because of them.
-        more_to_execute |= self.is_byzantine() && self.execution.applied() != applied;
+        more_to_execute |= self.is_byzantine() && self.execution.applied() != applied_before;
 
         // 5. Background work. Blocks are served before the snapshot phase can compact them. The scrubber then chooses
         //    among the files that remain.
@@ -171,7 +171,8 @@ impl<D: Disk> Engine<D> {
         if let (Model::Crash(crash), mut cx) = self.split() {
             crash.poll_rollback(now, &mut cx);
         }
-        if self.recovery.poll(now, self.model.is_recovering(), &self.log, &mut self.outbox) {
+        let has_recovered = self.recovery.poll(now, self.model.is_recovering(), &self.log, &mut self.outbox);
+        if has_recovered {
             self.snapshots.drop_set_aside_up_to(self.model.chain().head().height);
         }
 
@@ -179,7 +180,8 @@ impl<D: Disk> Engine<D> {
         let mut output = self.outbox.take();
         self.flush_log(now, &mut output);
         self.links.route(now, &mut output.send);
-        output.wake_at = if more_to_execute || self.has_spill_work() { now } else { self.deadline() };
+        let has_more_work = more_to_execute || self.has_spill_work();
+        output.wake_at = if has_more_work { now } else { self.deadline() };
         self.measure_health(now, output.wake_at);
         Ok(output)
     }
@@ -279,6 +281,7 @@ impl<D: Disk> Engine<D> {
         let was_dispensable = self.log.was_dispensable();
         let is_dispensable = || if self.recovery.is_fetching() { was_dispensable } else { self.model.is_dispensable() };
         let records = self.model.rollback().map_or(PeerRecords::NONE, RollbackDetector::records);
+        // Blocks that a rollback has lost go to a file before the log replaces them, so that a crash cannot lose them.
         let must_wait = matches!(&self.model, Model::Crash(crash) if crash.lost_blocks.holds_log());
         if !must_wait {
             output.write = self.log.next_batch(records, is_dispensable);
@@ -287,22 +290,24 @@ impl<D: Disk> Engine<D> {
             self.snapshots.pace.on_sync_started(now);
         }
         output.compaction = self.log.next_compaction();
-        output.jobs.extend(self.log.next_reservation(now).map(Job::ReserveRounds));
+        if let Some(reservation) = self.log.next_reservation(now) {
+            output.jobs.push(Job::ReserveRounds(reservation));
+        }
         output.write_commands = self.log.syncing_commands();
     }
 
     /// The time of the earliest timer.
     fn deadline(&mut self) -> Moment {
         // The end of a running task causes a poll, and these components wait for it.
-        let of_state =
+        let state_deadline =
             if self.execution.is_busy() { NEVER } else { self.divergence.deadline().min(self.spill.deadline()) };
-        let of_model = match self.split() {
+        let model_deadline = match self.split() {
             (Model::Crash(crash), cx) => crash.deadline(&cx),
             (Model::Byzantine(byzantine), _) => byzantine.deadline(),
         };
-        of_model
+        model_deadline
             .min(self.snapshots.deadline())
-            .min(of_state)
+            .min(state_deadline)
             .min(self.execution.deadline())
             .min(self.scrubber.deadline())
             .min(self.block_repair.deadline())

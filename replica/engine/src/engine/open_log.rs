@@ -57,7 +57,9 @@ impl<D: Disk> LogOpener<'_, D> {
             let damage = error.damage();
             let target = recovery::recover_lost_end(disk, &id, error, target)?;
             let mut opened = self.open_damaged(None, Some(target), snapshots)?;
-            opened.damage.extend(damage);
+            if let Some(damage) = damage {
+                opened.damage.push(damage);
+            }
             opened
         } else if let Some(target) = target {
             target.resume_truncation(disk, &id)?;
@@ -71,6 +73,7 @@ impl<D: Disk> LogOpener<'_, D> {
         Ok(opened)
     }
 
+    /// Opens the log in the ordinary way, and falls back to [`Self::open_damaged`] if that finds damage.
     fn open_with_any_base(&self, snapshots: &mut Snapshots) -> Result<OpenedLog<D>, LogError> {
         match self.open_intact(snapshots) {
             Err(error) if error.damage().is_some() => self.open_damaged(Some(error), None, snapshots),
@@ -119,6 +122,7 @@ impl<D: Disk> LogOpener<'_, D> {
             drop(log);
             return self.open_with_any_base(snapshots);
         }
+
         let may_replace_blocks = |block| {
             is_sole_copy || planted!("unagreed-snapshot-replaces-blocks") || snapshots.may_replace_blocks(disk, block)
         };
@@ -131,11 +135,13 @@ impl<D: Disk> LogOpener<'_, D> {
         let linked = log.link(&bases, goal, may_replace_blocks);
 
         if log.needs_recovery(&linked) {
-            if damage.is_empty() {
+            if damage.is_empty()
+                && let Some(missing) = error.as_ref().and_then(LogError::damage)
+            {
                 // Whole segments are missing from the start of the log.
-                damage.extend(error.as_ref().and_then(LogError::damage));
+                damage.push(missing);
             }
-            if let Some(error) = error.filter(|_| is_sole_copy) {
+            if is_sole_copy && let Some(error) = error {
                 return Err(error);
             }
             target = Some(log.begin_recovery(&linked, target)?);
@@ -183,7 +189,9 @@ impl<D: Disk> LogOpener<'_, D> {
                 Ok(log) => return Ok(log),
                 Err(error) => error,
             };
-            damage.extend(error.damage());
+            if let Some(found) = error.damage() {
+                damage.push(found);
+            }
             let id = wal_id(self.genesis, replica);
             *target = Some(recovery::recover_lost_end(&**self.disk, &id, error, target.take())?);
         }

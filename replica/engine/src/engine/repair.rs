@@ -63,21 +63,24 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// Gives consensus the detached blocks that continue its chain again.
     fn restore_detached(&mut self, now: Moment) {
         let Some((blocks, certificate)) = self.log.restore(self.model.chain()) else { return };
         // The snapshots above the gap were set aside. Each proves that its block is committed.
-        let restored = |block: BlockRef| {
+        let is_restored = |block: BlockRef| {
             block == blocks.last.reference() || blocks.headers.iter().any(|(_, hash)| *hash == block.hash)
         };
         let chain = self.model.chain();
-        let committed = self.snapshots.take_back_set_aside(|block| chain.holds(block) || restored(block));
+        let committed = self.snapshots.take_back_set_aside(|block| chain.holds(block) || is_restored(block));
         self.notify(now, Notice::Restored { blocks: Box::new(blocks), certificate, committed });
     }
 
+    /// Answers a [`PeerMessage::FetchBlock`] with a copy of the block, or with a refusal.
     fn serve_block(&mut self, now: Moment, peer: Slot, block: BlockId) {
         let is_withheld = planted!("recovering-serves-nothing") && self.model.is_recovering();
         let found = self.log.find(block, self.model.chain(), self.is_byzantine()).filter(|_| !is_withheld);
-        self.block_repair.on_served(now, peer, found.as_ref().map_or(0, |copy| copy.block.body().len()));
+        let served_bytes = found.as_ref().map_or(0, |copy| copy.block.body().len());
+        self.block_repair.on_served(now, peer, served_bytes);
         match found {
             Some(BlockCopy { block, certificate: Some(certificate) }) => {
                 let message = lockstep_bft::Message::Blocks(vec![CertifiedBlock { block, certificate }]);
@@ -93,11 +96,16 @@ impl<D: Disk> Engine<D> {
 
     /// Handles a [`PeerMessage::Block`]. Anything but the requested block counts as a refusal.
     pub(super) fn on_block_reply(&mut self, from: Slot, hash: Digest, bytes: Option<Bytes>) {
+        // A Byzantine replica needs the block's certificate too, which only `take_certified_reply` receives.
         let is_wanted = self.block_repair.wanted_height(hash).is_some() && !self.is_byzantine();
-        let block = bytes.filter(|_| is_wanted).and_then(|bytes| Block::decode(bytes).ok());
-        match block.filter(|block| block.hash() == hash) {
-            Some(block) => self.block_repair.on_block(from, BlockCopy { block, certificate: None }, &mut self.outbox),
-            None => self.block_repair.search.on_refusal(from, hash),
+        if is_wanted
+            && let Some(bytes) = bytes
+            && let Ok(block) = Block::decode(bytes)
+            && block.hash() == hash
+        {
+            self.block_repair.on_block(from, BlockCopy { block, certificate: None }, &mut self.outbox);
+        } else {
+            self.block_repair.search.on_refusal(from, hash);
         }
     }
 
@@ -111,7 +119,8 @@ impl<D: Disk> Engine<D> {
         }
         // The hash proves the block. The certificate must be valid too, because this replica will pass it on.
         let voters = self.history().and_then(|history| history.configuration(block.header().epoch));
-        if voters.is_some_and(|voters| certificate.check_decides(block.header(), voters).is_ok()) {
+        let is_certified = voters.is_some_and(|voters| certificate.check_decides(block.header(), voters).is_ok());
+        if is_certified {
             let copy = BlockCopy { block: block.clone(), certificate: Some(certificate.clone()) };
             self.block_repair.on_block(from, copy, &mut self.outbox);
         } else {
@@ -152,6 +161,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// Handles one step of a segment's examination. `rest` holds the blocks that are still to be checked.
     pub(super) fn on_blocks_checked(&mut self, lost: &[BlockId], rest: Option<BlockCheck>) {
         for block in lost {
             if self.model.chain().holds_hash(block.height, block.hash) {

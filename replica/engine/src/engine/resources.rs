@@ -13,21 +13,25 @@ use crate::space::{Resources, Storage, Usage};
 
 impl<D: Disk> Engine<D> {
     pub(super) fn on_measured(&mut self, now: Moment, resources: Resources) {
-        let (storage, state, is_halted) = (self.storage(), self.execution.summary(), self.divergence.is_halted());
-        let wanted_snapshot = self.space.wants_snapshot();
+        let storage = self.storage();
+        let state = self.execution.summary();
+        let is_halted = self.divergence.is_halted();
+        let already_wanted_snapshot = self.space.wants_snapshot();
         let (report, is_tight, for_frames) =
             self.space.on_measured(now, resources, &storage, state, is_halted, &self.model);
+
         self.snapshots.set_disk_tight(is_tight);
         if is_tight && !self.model.is_recovering() {
             // A snapshot whose installation was interrupted must not take the space that catching up needs.
             self.snapshots.drop_set_aside_up_to(Height::new(u64::MAX));
         }
         self.snapshots.set_resources(self.space.unreserved_disk_bytes(&resources), resources.memory_bytes);
+
         match self.split() {
             (Model::Crash(_), _) => self.send_to_supporters(FeatureLevel::QUOTAS, &PeerMessage::Space(report)),
             (Model::Byzantine(byzantine), cx) => {
                 byzantine.on_measured(now, &report, for_frames, &cx);
-                if for_frames.wants_snapshot && !wanted_snapshot {
+                if for_frames.wants_snapshot && !already_wanted_snapshot {
                     self.announce_snapshots(now, Audience::All);
                 }
             }
@@ -36,9 +40,11 @@ impl<D: Disk> Engine<D> {
 
     pub(super) fn usage(&self) -> Usage {
         let state = self.execution.summary();
-        self.space.usage(state, self.features.allows(FeatureLevel::QUOTAS, state.level, &self.model))
+        let supports_quotas = self.features.allows(FeatureLevel::QUOTAS, state.level, &self.model);
+        self.space.usage(state, supports_quotas)
     }
 
+    /// Describes the log and the snapshots to the space component.
     fn storage(&self) -> Storage {
         let (first, active, space) = self.log.extent();
         let agreed = self.snapshots.newest_agreed().unwrap_or(Height::ZERO);

@@ -116,13 +116,18 @@ impl<D: Disk> Engine<D> {
             return Err(StartError::NotMember { replica: identity.replica });
         };
         identity.check_not_retired()?;
-        let signer = options.signer.filter(|signer| signer.public_key().replica_id() == identity.replica);
+        // Only a Byzantine replica keeps a signer, so its presence selects the model below.
+        let own_signer = options.signer.filter(|signer| signer.public_key().replica_id() == identity.replica);
         let signer = match genesis.fault_model {
-            FaultModel::Byzantine => Some(signer.ok_or(StartError::NoKey { replica: identity.replica })?),
+            FaultModel::Byzantine => Some(own_signer.ok_or(StartError::NoKey { replica: identity.replica })?),
             _ => None,
         };
 
-        let machine = options.machine.map_or_else(|| by_name(&genesis.machine), Ok)?;
+        // Find the files of the state.
+        let machine = match options.machine {
+            Some(machine) => machine,
+            None => by_name(&genesis.machine)?,
+        };
         let fence = Fence::load(&*disk)?;
         let reserve = options.wal.segment_bytes / SMALL_FILES_DIVISOR;
         let listed = with_context("list", "the data directory", disk.list())?;
@@ -132,29 +137,37 @@ impl<D: Disk> Engine<D> {
         let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks, spill };
         let mut snapshots =
             Snapshots::open(&*disk, &listed, spec, options.snapshots, reserve, fence, identity.has_log)?;
-        let (checkpoint, lost_checkpoint) = match checkpoint::open(&*disk, &files, snapshots.spec(), &volume) {
+        let is_fenced = fence.is_some();
+        let (checkpoint, checkpoint_damage) = match checkpoint::open(&*disk, &files, snapshots.spec(), &volume) {
             Ok(opened) => {
-                (opened.filter(|(_, it)| fence.is_none() && stays_spilled(it, &snapshots, options.spill)), None)
+                // The checkpoint of a fenced replica may hold the very state that a quorum has disagreed with.
+                let usable = opened.filter(|(_, state)| !is_fenced && stays_spilled(state, &snapshots, options.spill));
+                (usable, None)
             }
             Err(damage) => (None, Some(damage)),
         };
-        let (checkpointed, mut resumed) = (checkpoint.as_ref().map(|(block, _)| *block), None);
-        let is_fenced = fence.is_some();
+
+        // Open the log. The state comes from the checkpoint if the log confirms its block, and else from a snapshot.
+        let checkpoint_block = checkpoint.as_ref().map(|(block, _)| *block);
         let opener =
-            LogOpener { disk: &disk, identity, genesis, options: options.wal, is_fenced, checkpoint: checkpointed };
-        let open = |snapshots: &mut _| opener.open(snapshots).map_err(StartError::from);
-        let resume = |log: &mut OpenedLog<D>| {
+            LogOpener { disk: &disk, identity, genesis, options: options.wal, is_fenced, checkpoint: checkpoint_block };
+        let open_log = |snapshots: &mut _| opener.open(snapshots).map_err(StartError::from);
+        let mut resumed = None;
+        let try_resume = |log: &mut OpenedLog<D>| {
             // Only committed blocks are applied.
             resumed = checkpoint.filter(|(block, _)| log.recovered.committed(*block)).map(|(_, state)| state);
             resumed.is_some()
         };
         let (loaded, OpenedLog { mut log, recovered, peer_records, is_recovering, mut damage }) =
-            snapshots.load_beside(&*disk, open, checkpointed.is_some(), resume)?;
-        damage.extend(lost_checkpoint);
+            snapshots.load_beside(&*disk, open_log, checkpoint_block.is_some(), try_resume)?;
+        if let Some(found) = checkpoint_damage {
+            damage.push(found);
+        }
         let has_file = files.contains(checkpoint::FILE);
         let checkpoints =
             Checkpoints::new(options.checkpoint_interval, options.chunks, reserve, has_file, resumed.as_ref());
-        let (loaded_height, state) = (loaded.as_ref().map(Executor::applied), loaded.or(resumed));
+        let loaded_height = loaded.as_ref().map(Executor::applied);
+        let state = loaded.or(resumed);
 
         // A state is usable only if the log still holds every block above it.
         let base = recovered.chain().base();
@@ -163,7 +176,9 @@ impl<D: Disk> Engine<D> {
         let executor = state.unwrap_or_else(|| snapshots.spec().initial_state());
         let offer = snapshots.on_log_opened(base, log.base_kind());
 
-        let (election_timeout, window) = (options.consensus.election, options.consensus.window);
+        // Start consensus on the recovered chain.
+        let election_timeout = options.consensus.election;
+        let window = options.consensus.window;
         let boot_report = BootReport { boot: identity.boot, nonce: identity.start, at_boot: log.watermark() };
         let mut model = match signer {
             Some(signer) => {
@@ -183,6 +198,7 @@ impl<D: Disk> Engine<D> {
                 options.announces_commits,
             )),
         };
+
         // A replica that has lost blocks may not know the current members.
         let is_dispensable = if is_recovering { log.was_dispensable() } else { model.is_dispensable() };
         let reservation = log.initial_reservation(is_dispensable);
@@ -190,8 +206,10 @@ impl<D: Disk> Engine<D> {
             LogError::from(RecoveryError::Disk { action: "write", file: reservation::FILE, source })
         })?;
         snapshots.complete_inventory(&*disk);
-        if let Model::Crash(crash) = &mut model {
-            damage.extend(crash.examine_directory(&*disk, &listed, genesis, log.watermark()));
+        if let Model::Crash(crash) = &mut model
+            && let Some(repaired) = crash.examine_directory(&*disk, &listed, genesis, log.watermark())
+        {
+            damage.push(repaired);
         }
         // This write comes last. From now on, the absence of any file that startup creates counts as damage.
         identity.record_log_created(&*disk)?;
@@ -200,7 +218,8 @@ impl<D: Disk> Engine<D> {
         outbox.report_damage(damage);
         snapshots.start_verification(loaded_height, &mut outbox);
         let divergence = Divergence::new(identity.boot, options.digest_interval, election_timeout, &executor);
-        snapshots.on_blocks_skipped(log.block_sizes(snapshots.newest_block().height, executor.applied()), &executor);
+        let skipped_sizes = log.block_sizes(snapshots.newest_block().height, executor.applied());
+        snapshots.on_blocks_skipped(skipped_sizes, &executor);
         let execution = Execution::new(now, executor, options.read_threads);
         let mut engine = Engine {
             snapshots,
@@ -235,6 +254,8 @@ impl<D: Disk> Engine<D> {
             election_timeout,
             window,
         };
+
+        // Tell consensus what the start has found, and take up a divergence that an earlier process has left.
         if engine.log.base_kind() == BaseKind::Unreferenced {
             engine.notify(now, Notice::BaseUnlogged);
         }
@@ -256,7 +277,8 @@ impl<D: Disk> Engine<D> {
 
 /// A state that has shrunk returns to the memory, once its snapshot fits there too.
 fn stays_spilled(state: &Executor, snapshots: &Snapshots, options: SpillOptions) -> bool {
-    state.entry_bytes().max(snapshots.newest_bytes()) > options.beside(state.instance_memory_bytes()).resident_bytes
+    let needed_bytes = state.entry_bytes().max(snapshots.newest_bytes());
+    needed_bytes > options.beside(state.instance_memory_bytes()).resident_bytes
 }
 
 /// Derives the options of Byzantine consensus. Every replica sends heartbeats there, so they are half as frequent.

@@ -47,8 +47,9 @@ impl<D: Disk> Engine<D> {
             self.notify(now, Notice::Offer(offer));
         }
 
-        let busy = self.execution.summary().has_spilled.then(|| self.execution.busy());
-        self.snapshots.serve(now, health, busy, &mut self.outbox);
+        let has_spilled = self.execution.summary().has_spilled;
+        let busy_time = if has_spilled { Some(self.execution.busy_time()) } else { None };
+        self.snapshots.serve(now, health, busy_time, &mut self.outbox);
         if self.snapshots.take_failed_fetch(now) {
             self.notify(now, Notice::InstallFailed);
         }
@@ -65,7 +66,8 @@ impl<D: Disk> Engine<D> {
 
     /// Returns whether the peers of a Byzantine replica have compacted the blocks that it lacks.
     fn needs_vouched_snapshot(&self) -> bool {
-        matches!(&self.model, Model::Byzantine(it) if it.replica().needs_snapshot() && it.replica().trusts_epoch())
+        let Model::Byzantine(byzantine) = &self.model else { return false };
+        byzantine.replica().needs_snapshot() && byzantine.replica().trusts_epoch()
     }
 
     /// Returns whether new snapshots are overdue, or needed to replace damaged files or to free space. A halted replica
@@ -74,17 +76,21 @@ impl<D: Disk> Engine<D> {
         if self.divergence.awaits_snapshot() {
             return true;
         }
+        if self.divergence.is_halted() {
+            return false;
+        }
         // In the crash model, the space report carries this wish.
         let needs_space = self.is_byzantine() && self.space.wants_snapshot();
         let is_overdue = self.snapshots.is_overdue(self.execution.summary());
-        !self.divergence.is_halted()
-            && (needs_space || is_overdue || self.scrubber.wants_snapshots(now, &self.log, &self.snapshots))
+        needs_space || is_overdue || self.scrubber.wants_snapshots(now, &self.log, &self.snapshots)
     }
 
+    /// Tells the peers which snapshots this replica keeps, and whether it wants a new one.
     pub(super) fn announce_snapshots(&mut self, now: Moment, audience: Audience) {
-        let (health, wanted) = (self.divergence.health(), self.wants_snapshots(now));
-        let wanted = wanted || (self.needs_vouched_snapshot() && !self.snapshots.is_fetching());
-        self.snapshots.announce(now, audience, wanted, health, &self.model, &mut self.outbox);
+        let health = self.divergence.health();
+        let wants_snapshot =
+            self.wants_snapshots(now) || (self.needs_vouched_snapshot() && !self.snapshots.is_fetching());
+        self.snapshots.announce(now, audience, wants_snapshot, health, &self.model, &mut self.outbox);
     }
 
     /// On the leader, queues a command that makes all replicas take a snapshot. An idle service would otherwise never
@@ -92,12 +98,17 @@ impl<D: Disk> Engine<D> {
     pub(super) fn propose_snapshot(&mut self, now: Moment) {
         let is_halted = self.divergence.is_halted();
         let may_propose = self.model.is_leader() && (!is_halted || self.divergence.awaits_snapshot());
-        if may_propose && (self.has_log_outgrown_snapshot() || self.snapshots.admit_proposal(now)) {
-            match self.split() {
-                (Model::Byzantine(byzantine), _) => byzantine.request_snapshot(),
-                (Model::Crash(crash), mut cx) if is_halted => crash.propose_only_snapshot(now, &mut cx),
-                (Model::Crash(crash), _) => crash.requests.queue_snapshot_command(),
-            }
+        if !may_propose {
+            return;
+        }
+        let is_admitted = self.has_log_outgrown_snapshot() || self.snapshots.admit_proposal(now);
+        if !is_admitted {
+            return;
+        }
+        match self.split() {
+            (Model::Byzantine(byzantine), _) => byzantine.request_snapshot(),
+            (Model::Crash(crash), mut cx) if is_halted => crash.propose_only_snapshot(now, &mut cx),
+            (Model::Crash(crash), _) => crash.requests.queue_snapshot_command(),
         }
     }
 
@@ -110,12 +121,17 @@ impl<D: Disk> Engine<D> {
         if let Some(news) = self.spill.volume().take_news() {
             self.on_volume_news(now, news);
         }
-        let (is_disk_tight, is_halted) = (self.snapshots.is_disk_tight(), self.divergence.is_halted());
-        let situation = Situation { consensus: &self.model, is_disk_tight, is_halted, busy: self.execution.busy() };
+        let situation = Situation {
+            consensus: &self.model,
+            is_disk_tight: self.snapshots.is_disk_tight(),
+            is_halted: self.divergence.is_halted(),
+            busy_time: self.execution.busy_time(),
+        };
         self.execution.rearrange(|executor| self.spill.poll(now, executor, &situation, &mut self.outbox));
     }
 
-    /// Returns whether the current poll has itself caused news.
+    /// Returns whether the current poll has itself released a file of the state or found one unreadable, so that
+    /// [`Self::poll_spill`] should run again.
     pub(super) fn has_spill_work(&self) -> bool {
         self.spill.volume().has_news() && !self.execution.is_busy()
     }
@@ -192,7 +208,9 @@ impl<D: Disk> Engine<D> {
                 if let Some(requests) = self.model.requests() {
                     requests.refuse_reads(Refusal::Fenced, &mut self.outbox);
                 }
-                self.perform(now, discard.map(Action::DiscardSnapshots));
+                if let Some(suspect) = discard {
+                    self.perform(now, Some(Action::DiscardSnapshots(suspect)));
+                }
             }
             Action::Unfence => self.update_fence(now),
             Action::DiscardSnapshots(suspect) => {
@@ -211,8 +229,10 @@ impl<D: Disk> Engine<D> {
 
     /// Adopts a peer's snapshot, which is now durable on the local disk.
     pub(super) fn on_snapshot_installed(&mut self, now: Moment, installed: Arc<Snapshot>, executor: Executor) {
-        let (snapshot, log_time) = (installed.reference, installed.manifest.log_time);
-        let (block, configuration) = (snapshot.block, installed.manifest.configuration.clone());
+        let snapshot = installed.reference;
+        let block = snapshot.block;
+        let log_time = installed.manifest.log_time;
+        let configuration = installed.manifest.configuration.clone();
         self.snapshots.on_installed(installed);
 
         // The replica may have applied blocks beyond the snapshot during the transfer.
@@ -221,6 +241,7 @@ impl<D: Disk> Engine<D> {
             self.replace_state(now, executor);
             self.outbox.report_installed(snapshot);
         }
+        // The log is of use only if it contains the snapshot's block, or starts at or above it.
         let keeps_log = self.model.chain().holds(block) || self.model.log_base() >= block.height;
         if !keeps_log {
             if let Model::Crash(crash) = &mut self.model {
@@ -243,7 +264,8 @@ impl<D: Disk> Engine<D> {
         loaded: Result<Box<Executor>, SnapshotError>,
     ) {
         let height = manifest.block.height;
-        match (self.divergence.on_load_finished(now, height), loaded) {
+        let purpose = self.divergence.on_load_finished(now, height);
+        match (purpose, loaded) {
             (Some(LoadPurpose::Rebuild), Ok(executor)) => {
                 let action = self.divergence.replay_from(executor);
                 self.perform(now, Some(action));

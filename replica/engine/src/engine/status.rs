@@ -28,8 +28,12 @@ impl<D: Disk> Engine<D> {
             Model::Crash(crash) => (crash.requests.pending_count(), None),
             Model::Byzantine(byzantine) => {
                 let bft = byzantine.replica();
-                let (round, evidence) = (bft.round(), bft.evidence().copied().collect());
-                (byzantine.waiting(), Some(ByzantineStatus { round, evidence, buffered_bytes: bft.buffered_bytes() }))
+                let status = ByzantineStatus {
+                    round: bft.round(),
+                    evidence: bft.evidence().copied().collect(),
+                    buffered_bytes: bft.buffered_bytes(),
+                };
+                (byzantine.waiting(), Some(status))
             }
         };
         let mut symptoms = self.observer.symptoms(now, self.execution.summary().tables);
@@ -37,6 +41,12 @@ impl<D: Disk> Engine<D> {
             // The service commits what was pending here, but no longer tells this replica.
             symptoms.stalled_for = None;
         }
+        // A replay is expected to take time, and is reported as such.
+        let degradation = match self.health.degradation() {
+            Some(found) if found.bottleneck == Bottleneck::Execution && self.is_rebuilding() => None,
+            degradation => degradation,
+        };
+
         Status {
             slot: self.model.me(),
             role,
@@ -61,11 +71,7 @@ impl<D: Disk> Engine<D> {
             log_bytes: self.log.bytes(),
             machine: self.execution.summary().stats,
             symptoms,
-            // A replay is expected to take time, and is reported as such.
-            degradation: self
-                .health
-                .degradation()
-                .filter(|found| found.bottleneck != Bottleneck::Execution || !self.is_rebuilding()),
+            degradation,
             is_leader_unreachable: self.is_leader_unreachable,
             usage: self.usage(),
             spill: self.spill.status(self.execution.summary()),
@@ -118,7 +124,11 @@ impl<D: Disk> Engine<D> {
     /// Returns the applied state for reads that need not be linearizable. Returns `None` while a task has the state, or
     /// it is suspect or being rebuilt. Call it after a poll, which compares the digests of the new blocks.
     pub fn state(&self) -> Option<&lockstep_machine::Executor> {
-        self.execution.executor().filter(|_| !self.divergence.is_halted() && !self.is_rebuilding())
+        let executor = self.execution.executor()?;
+        if self.divergence.is_halted() || self.is_rebuilding() {
+            return None;
+        }
+        Some(executor)
     }
 
     /// Returns whether a task has the state.
@@ -128,11 +138,13 @@ impl<D: Disk> Engine<D> {
 
     /// Looks up a session in the applied state.
     pub fn session(&self, session: SessionId) -> SessionState {
-        match self.execution.executor() {
-            Some(state) if state.applied() >= session.height && !self.divergence.is_halted() => {
-                state.session_nonce(session).map_or(SessionState::Ended, SessionState::Open)
-            }
-            _ => SessionState::Unknown,
+        let Some(state) = self.execution.executor() else { return SessionState::Unknown };
+        if state.applied() < session.height || self.divergence.is_halted() {
+            return SessionState::Unknown;
+        }
+        match state.session_nonce(session) {
+            Some(nonce) => SessionState::Open(nonce),
+            None => SessionState::Ended,
         }
     }
 
@@ -198,12 +210,14 @@ impl<D: Disk> Engine<D> {
         let (is_waiting, held_since) = match &self.model {
             // Byzantine voters wait for a slow state machine.
             Model::Byzantine(byzantine) => (byzantine.replica().awaits_decision() && !self.execution.is_busy(), None),
-            Model::Crash(Crash { consensus, requests, .. }) => (
+            Model::Crash(Crash { consensus, requests, .. }) => {
                 // A halted leader proposes nothing, so its requests never reach the log.
-                (self.divergence.is_halted() && consensus.is_leader()) || consensus.chain().head().height > committed,
+                let is_halted_leader = self.divergence.is_halted() && consensus.is_leader();
+                let is_waiting = is_halted_leader || consensus.chain().head().height > committed;
                 // Held requests are not in the log, and the leader's own blocks keep committing meanwhile.
-                self.space.held_since().filter(|_| requests.has_queued_commands()),
-            ),
+                let held_since = if requests.has_queued_commands() { self.space.held_since() } else { None };
+                (is_waiting, held_since)
+            }
         };
         self.observer.poll(now, committed, is_waiting, held_since);
     }
@@ -256,23 +270,8 @@ impl<D: Disk> Engine<D> {
         if let Some(stall) = self.execution.stall() {
             return Some((NotReadyCode::ExecutionStalled, format!("cannot execute requests: {stall}")));
         }
-        let view = self.model.view();
-        if let Some(height) = self.block_repair.not_found().filter(|_| self.model.is_recovering()) {
-            let text = format!("its log was damaged, and no running replica has an intact copy of block {height}");
-            return Some((NotReadyCode::RecoveringLog, text));
-        }
-        if self.model.is_recovering() && self.is_byzantine() {
-            let text = "does not vote until the others have decided a block without it, because its log was damaged or \
-                        rolled back, or because another process uses its key";
-            return reason(NotReadyCode::RecoveringLog, text);
-        }
         if self.model.is_recovering() {
-            let until = match view.is_nobodys() {
-                true => "a quorum of the other replicas has started a new view",
-                false => "it has fetched the blocks that it had acknowledged",
-            };
-            let text = format!("its log was damaged, and it does not vote until {until}");
-            return Some((NotReadyCode::RecoveringLog, text));
+            return Some((NotReadyCode::RecoveringLog, self.describe_log_recovery()));
         }
         // Such a replica still applies what the others commit, so it looks healthy. But a write that needs its
         // acknowledgement would block.
@@ -283,27 +282,52 @@ impl<D: Disk> Engine<D> {
         if self.has_failed_disk_test {
             return reason(NotReadyCode::DiskStalled, "its disk has failed a test write, or has not finished it");
         }
-        let rebuilding = || {
-            let wait = if self.execution.lacks_floor() { ", and waits for a quorum to confirm how far" } else { "" };
-            self.is_rebuilding().then(|| (NotReadyCode::Lagging, format!("is rebuilding its state{wait}")))
-        };
-        let degraded = || self.health.obstacle().map(|found| (NotReadyCode::Lagging, found.to_string()));
+
         if self.model.is_leader() {
-            let text = || format!("leads view {view}, whose first block is not committed yet");
-            let is_starting = self.model.committed().view != view;
-            return is_starting.then(|| (NotReadyCode::ViewStarting, text())).or_else(rebuilding).or_else(degraded);
+            let view = self.model.view();
+            if self.model.committed().view != view {
+                let text = format!("leads view {view}, whose first block is not committed yet");
+                return Some((NotReadyCode::ViewStarting, text));
+            }
+        } else {
+            if self.leader(now).is_none() {
+                return reason(NotReadyCode::NoLeader, "has not heard from a leader recently");
+            }
+            if self.is_leader_unreachable {
+                return reason(NotReadyCode::NoLeader, "hears the leader, but cannot reach it");
+            }
+            let leader_head = diagnostics.leader_contact.map_or(Height::ZERO, |(_, head)| head.height);
+            let lag = leader_head.above(self.execution.applied());
+            if lag > self.ready_lag_max() || self.lag.is_lasting() {
+                return Some((NotReadyCode::Lagging, format!("lags {lag} blocks behind the leader")));
+            }
         }
-        if self.leader(now).is_none() {
-            return reason(NotReadyCode::NoLeader, "has not heard from a leader recently");
+
+        if self.is_rebuilding() {
+            let wait = if self.execution.lacks_floor() { ", and waits for a quorum to confirm how far" } else { "" };
+            return Some((NotReadyCode::Lagging, format!("is rebuilding its state{wait}")));
         }
-        if self.is_leader_unreachable {
-            return reason(NotReadyCode::NoLeader, "hears the leader, but cannot reach it");
+        if let Some(degradation) = self.health.obstacle() {
+            return Some((NotReadyCode::Lagging, degradation.to_string()));
         }
-        let leader_head = diagnostics.leader_contact.map_or(Height::ZERO, |(_, head)| head.height);
-        let lag = leader_head.above(self.execution.applied());
-        (lag > self.ready_lag_max() || self.lag.is_lasting())
-            .then(|| (NotReadyCode::Lagging, format!("lags {lag} blocks behind the leader")))
-            .or_else(rebuilding)
-            .or_else(degraded)
+        None
+    }
+
+    /// Says what a replica in log recovery is waiting for.
+    fn describe_log_recovery(&self) -> String {
+        if let Some(height) = self.block_repair.not_found() {
+            return format!("its log was damaged, and no running replica has an intact copy of block {height}");
+        }
+        if self.is_byzantine() {
+            let text = "does not vote until the others have decided a block without it, because its log was damaged or \
+                        rolled back, or because another process uses its key";
+            return text.to_owned();
+        }
+        let until = if self.model.view().is_nobodys() {
+            "a quorum of the other replicas has started a new view"
+        } else {
+            "it has fetched the blocks that it had acknowledged"
+        };
+        format!("its log was damaged, and it does not vote until {until}")
     }
 }

@@ -60,7 +60,7 @@ pub(crate) struct Execution {
     /// Whether the last task that started has blocks. If tasks take turns, reads then go first.
     reads_next: bool,
     /// The status in the last [`MachineView`] that the host received.
-    published: Option<(MachineStatus, ImportState, Option<Height>)>,
+    published: Option<ViewStatus>,
     /// The height up to which that view is current.
     published_height: Height,
     /// The height below which no view is published, because the host has a later one that is still correct.
@@ -69,8 +69,19 @@ pub(crate) struct Execution {
     is_dirty: bool,
     /// Job results that wait for the running task, in order.
     held_jobs: VecDeque<JobDone>,
-    /// The start of the last task of blocks, and the microseconds that those before it have taken.
-    busy: (Moment, u64),
+    /// The start of the last task of blocks.
+    blocks_started_at: Moment,
+    /// The microseconds that all finished tasks of blocks have taken.
+    busy_time: u64,
+}
+
+/// The values whose change makes the host need a new [`MachineView`].
+#[derive(Debug, PartialEq)]
+struct ViewStatus {
+    machine: MachineStatus,
+    import: ImportState,
+    /// The applied height, if any block can change the view although the machine's status stays the same.
+    height: Option<Height>,
 }
 
 /// The state as of the end of the last task.
@@ -142,7 +153,8 @@ impl Execution {
             view_floor: Height::ZERO,
             is_dirty: true,
             held_jobs: VecDeque::new(),
-            busy: (now, 0),
+            blocks_started_at: now,
+            busy_time: 0,
         }
     }
 
@@ -164,12 +176,12 @@ impl Execution {
     }
 
     /// Returns the microseconds for which tasks have executed blocks.
-    pub fn busy(&self) -> u64 {
-        self.busy.1
+    pub fn busy_time(&self) -> u64 {
+        self.busy_time
     }
 
     /// Returns whether the consensus thread answers reads, which must not wait for the disk there.
-    pub fn is_inline_machine(&self) -> bool {
+    pub fn reads_inline(&self) -> bool {
         self.is_inline_machine && !self.summary.has_spilled
     }
 
@@ -180,12 +192,14 @@ impl Execution {
 
     /// Returns whether the next block runs on the consensus thread.
     pub fn runs_inline(&self) -> bool {
-        self.is_inline_machine() && !self.has_slow_block
+        self.reads_inline() && !self.has_slow_block
     }
 
     /// Returns whether the threads and the memory allow another task of reads.
     pub fn may_read(&self) -> bool {
-        self.readings.len() < self.overlapping_reads().min(self.read_threads).max(1)
+        // One task is always allowed. Without the memory to overlap, it takes turns with the blocks.
+        let tasks_max = self.overlapping_reads().min(self.read_threads).max(1);
+        self.readings.len() < tasks_max
     }
 
     /// Returns whether reads should start before the next blocks.
@@ -208,9 +222,11 @@ impl Execution {
 
     /// Returns the number of blocks until the state is rebuilt, if the floor is known.
     pub fn blocks_to_rebuild(&self) -> Option<u64> {
-        Some(self.floor?.max(self.replaced).above(self.applied()))
+        let target = self.floor?.max(self.replaced);
+        Some(target.above(self.applied()))
     }
 
+    /// Returns whether the state is below the floor or below a replaced state, or the floor is still unknown.
     pub fn is_rebuilding(&self) -> bool {
         self.blocks_to_rebuild() != Some(0) && !planted!("old-state-served")
     }
@@ -220,6 +236,7 @@ impl Execution {
         self.has_room() && self.stall.as_ref().is_none_or(|stall| now >= stall.retry_at)
     }
 
+    /// Returns whether the running tasks leave the executor and the memory for another task.
     fn has_room(&self) -> bool {
         !self.is_busy() && (self.readings.is_empty() || self.may_overlap())
     }
@@ -228,6 +245,7 @@ impl Execution {
         self.overlapping_reads() > 0
     }
 
+    /// Returns the number of tasks of reads that the memory allows at the same time as a task of blocks.
     fn overlapping_reads(&self) -> usize {
         let Summary { stats, instance_memory_bytes, has_spilled, .. } = self.summary;
         let Some(memory) = self.memory_bytes else { return usize::MAX };
@@ -237,13 +255,19 @@ impl Execution {
     }
 
     pub fn deadline(&self) -> Moment {
-        let retry_at = self.stall.as_ref().filter(|_| self.has_room()).map_or(NEVER, |stall| stall.retry_at);
+        let retry_at = match &self.stall {
+            Some(stall) if self.has_room() => stall.retry_at,
+            _ => NEVER,
+        };
         retry_at.min(self.answers_at())
     }
 
     /// Returns when to take answers. The end of a task of blocks causes a poll.
     pub fn answers_at(&self) -> Moment {
-        self.readings.iter().map(Reading::deadline).min().filter(|_| !self.is_busy()).unwrap_or(NEVER)
+        if self.is_busy() {
+            return NEVER;
+        }
+        self.readings.iter().map(Reading::deadline).min().unwrap_or(NEVER)
     }
 
     /// Lets the host keep its view until a state has reached that height again.
@@ -270,18 +294,20 @@ impl Execution {
 
     /// Hands the executor to a task.
     pub fn start_blocks(&mut self, now: Moment, blocks: Vec<Block>) -> Task {
-        (self.reads_next, self.busy.0) = (true, now);
+        self.reads_next = true;
+        self.blocks_started_at = now;
         let executor = self.executor.take().expect("only one task of blocks runs at a time");
         Task(Work::Blocks { executor, blocks, is_inline: self.runs_inline() })
     }
 
+    /// Returns a task that answers `reads` from a frozen copy of the state.
     pub fn start_reads(&mut self, now: Moment, reads: Vec<ReadyRead>, time: LogTime) -> Task {
         assert!(self.may_read(), "the tasks of reads are bounded");
         self.reads_next = false;
-        let (reading, reads) = Reading::new(now, self.applied(), reads);
+        let (reading, batch) = Reading::new(now, self.applied(), reads);
         self.readings.push(reading);
-        let state = Box::new(self.executor().expect("reads start between two tasks of blocks").query_state());
-        Task(Work::Reads { state, reads, time })
+        let executor = self.executor().expect("reads start between two tasks of blocks");
+        Task(Work::Reads { state: Box::new(executor.query_state()), reads: batch, time })
     }
 
     /// Records the end of a task, and returns the blocks that it has executed.
@@ -303,30 +329,48 @@ impl Execution {
                 return Err(fault);
             }
         };
-        Ok(match results {
+
+        match results {
             Results::Reads(batch) => {
                 // Reads need only the active code, so their success does not end a stall on the code of a later block.
-                self.stall = stall.or(self.stall.take());
-                self.readings.iter_mut().for_each(|reading| reading.finish(now, &batch));
-                Vec::new()
+                if stall.is_some() {
+                    self.stall = stall;
+                }
+                for reading in &mut self.readings {
+                    reading.finish(now, &batch);
+                }
+                Ok(Vec::new())
             }
             Results::Blocks(mut executor, blocks, mut summary) => {
-                if self.is_rebuilding() && summary.as_ref().is_none_or(|it| it.wanted_level > FeatureLevel::BASE) {
+                // A call that is only replayed is no reason to raise the feature level. A summary from the task that
+                // wants a level is computed again.
+                if self.is_rebuilding()
+                    && summary.as_ref().is_none_or(|summary| summary.wanted_level > FeatureLevel::BASE)
+                {
                     executor.forget_missed_level();
                     summary = None;
                 }
-                self.busy.1 += now.since(self.busy.0);
+
                 let was_importing = self.summary.import.is_running();
-                (self.summary, self.is_dirty) = (summary.map_or_else(|| Summary::of(&executor), |it| *it), true);
-                (self.stall, self.has_slow_block) = (stall, is_slow);
+                self.summary = match summary {
+                    Some(summary) => *summary,
+                    None => Summary::of(&executor),
+                };
+                self.busy_time += now.since(self.blocks_started_at);
+                self.is_dirty = true;
+                self.stall = stall;
+                self.has_slow_block = is_slow;
+
                 // Imported code is compiled at once, and not for the first request.
-                if was_importing && !self.summary.import.is_running() && self.stall.is_none() {
+                let has_import_ended = was_importing && !self.summary.import.is_running();
+                if has_import_ended && self.stall.is_none() {
                     self.stall = check_code(now, &executor);
                 }
-                assert!(self.executor.replace(executor).is_none(), "a task finished twice");
-                blocks
+                let previous = self.executor.replace(executor);
+                assert!(previous.is_none(), "a task finished twice");
+                Ok(blocks)
             }
-        })
+        }
     }
 
     /// Returns the results of a task of reads, if any are due.
@@ -346,10 +390,12 @@ impl Execution {
         if let Some(executor) = &mut self.executor
             && change(executor)
         {
-            (self.summary.has_spilled, self.summary.recent_bytes) = (executor.has_spilled(), executor.recent_bytes());
+            self.summary.has_spilled = executor.has_spilled();
+            self.summary.recent_bytes = executor.recent_bytes();
             self.summary.run_bytes = executor.run_bytes();
             // The host's view would keep the old layers in memory and on the disk.
-            (self.published, self.is_dirty) = (None, true);
+            self.published = None;
+            self.is_dirty = true;
         }
     }
 
@@ -357,29 +403,36 @@ impl Execution {
     pub fn replace(&mut self, now: Moment, executor: Executor) {
         assert!(!self.is_busy(), "the state was replaced while a task was running");
         self.replaced = self.replaced.max(self.applied());
-        (self.summary, self.is_dirty, self.stall) = (Summary::of(&executor), true, check_code(now, &executor));
+        self.summary = Summary::of(&executor);
+        self.is_dirty = true;
+        self.stall = check_code(now, &executor);
         self.executor = Some(Box::new(executor));
         // A state that has diverged can have the right status and the wrong events.
         self.published = None;
-        self.readings.iter_mut().for_each(|reading| reading.is_stale = true);
+        for reading in &mut self.readings {
+            reading.is_stale = true;
+        }
     }
 
     /// Returns a new view for the host, if the machine's status or outbox may have changed since the last one.
     pub fn take_view(&mut self) -> Option<MachineView> {
-        let executor = self.executor.as_ref().filter(|executor| executor.applied() >= self.view_floor)?;
-        if !std::mem::take(&mut self.is_dirty) {
+        let executor = self.executor.as_ref()?;
+        if executor.applied() < self.view_floor || !self.is_dirty {
             return None;
         }
+        self.is_dirty = false;
         self.published_height = executor.applied();
-        let status = Some((
-            executor.machine_status(),
-            executor.import_state(),
-            executor.has_traffic().then(|| executor.applied()),
-        ));
-        (status != self.published).then(|| {
-            self.published = status;
-            executor.view()
-        })
+
+        let status = ViewStatus {
+            machine: executor.machine_status(),
+            import: executor.import_state(),
+            height: if executor.has_traffic() { Some(executor.applied()) } else { None },
+        };
+        if self.published.as_ref() == Some(&status) {
+            return None;
+        }
+        self.published = Some(status);
+        Some(executor.view())
     }
 
     /// Returns a job's result, or holds it back if it could replace the state or compact the log under a running task.
@@ -404,6 +457,10 @@ impl Execution {
 
 /// Returns a stall if the active code is unavailable. Asking also makes the machine start to compile it.
 fn check_code(now: Moment, executor: &Executor) -> Option<Stall> {
-    let reader = try_reading(|| executor.reader()).unwrap_or_else(|fault| Err(fault.into()));
-    reader.err().map(|reason| Stall { reason, retry_at: now.plus(STALL_RETRY) })
+    let reason = match try_reading(|| executor.reader()) {
+        Ok(Ok(_)) => return None,
+        Ok(Err(unavailable)) => unavailable,
+        Err(fault) => fault.into(),
+    };
+    Some(Stall { reason, retry_at: now.plus(STALL_RETRY) })
 }

@@ -1,8 +1,8 @@
 //! A task of reads, as the engine and the task's thread share it.
 //!
 //! A task answers many reads in one instance, which is much cheaper than an instance for each. A slow query must not
-//! delay the others, so the engine looks at a task that takes long. It collects the answers so far, and takes back reads
-//! for other tasks.
+//! delay the others, so the engine looks at a task that takes long. It collects the answers so far, and takes back
+//! reads for other tasks.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,8 +27,11 @@ pub(super) fn tasks_max(memory_bytes: u64, held_bytes: u64, instance_memory_byte
     if memory_bytes < OVERLAP_BYTES_MIN.max(OVERLAP_INSTANCES_MIN * instance_memory_bytes) {
         return 0;
     }
-    let spare_bytes = (memory_bytes - memory_bytes / 3).saturating_sub(CodeLimits::PROCESS_BYTES + held_bytes);
-    (spare_bytes / CodeLimits::call_bytes(instance_memory_bytes)).saturating_sub(1).max(1) as usize
+    let without_clients = memory_bytes - memory_bytes / 3;
+    let spare_bytes = without_clients.saturating_sub(CodeLimits::PROCESS_BYTES + held_bytes);
+    let calls = spare_bytes / CodeLimits::call_bytes(instance_memory_bytes);
+    // One of the calls belongs to the task of blocks.
+    calls.saturating_sub(1).max(1) as usize
 }
 
 /// A read whose read index is applied.
@@ -77,17 +80,27 @@ pub(super) struct Reading {
 
 impl Reading {
     pub fn new(now: Moment, height: Height, reads: Vec<ReadyRead>) -> (Reading, Batch) {
+        // A single read delays no other, so there is nothing to look for before it ends.
         let check_at = if reads.len() > 1 { now.plus(CHECK_INTERVAL) } else { NEVER };
         let progress = Progress { answered: Vec::with_capacity(reads.len()), waiting: reads.into(), started: 0 };
         let batch = Batch(Arc::new(Mutex::new(progress)));
-        let (is_stale, is_done) = (false, false);
-        (Reading { height, batch: batch.clone(), is_stale, is_done, began_at: now, check_at, started: 0 }, batch)
+        let reading = Reading {
+            height,
+            batch: batch.clone(),
+            is_stale: false,
+            is_done: false,
+            began_at: now,
+            check_at,
+            started: 0,
+        };
+        (reading, batch)
     }
 
     /// Notes the end of a task, if it is this one.
     pub fn finish(&mut self, now: Moment, batch: &Batch) {
         if Arc::ptr_eq(&self.batch.0, &batch.0) {
-            (self.is_done, self.check_at) = (true, now);
+            self.is_done = true;
+            self.check_at = now;
         }
     }
 
@@ -104,21 +117,33 @@ impl Reading {
     /// and half of them if a thread is idle. Reads of a doubtful state count as unanswered.
     pub fn check(&mut self, now: Moment, has_idle_thread: bool, is_trusted: bool) -> Answers {
         let Progress { waiting, started, answered } = &mut *self.batch.lock();
-        let kept = match *started {
-            _ if self.is_done => 0,
-            // The thread has not begun, so another one would be no faster.
-            0 => waiting.len(),
-            started if started == self.started => 0,
-            _ if has_idle_thread => waiting.len().div_ceil(2),
-            _ => waiting.len(),
-        };
-        let mut unanswered: Vec<Token> = waiting.drain(kept..).map(|(token, _)| token).collect();
-        self.check_at = match *started {
-            _ if waiting.is_empty() => NEVER,
-            0 => now.plus(now.since(self.began_at).max(CHECK_INTERVAL)),
-            _ => now.plus(CHECK_INTERVAL),
-        };
+        let has_begun = *started > 0;
+        let is_in_same_query = *started == self.started;
         self.started = *started;
+
+        let left_to_task = if self.is_done {
+            0
+        } else if !has_begun {
+            // The thread has not begun, so another one would be no faster.
+            waiting.len()
+        } else if is_in_same_query {
+            0
+        } else if has_idle_thread {
+            waiting.len().div_ceil(2)
+        } else {
+            waiting.len()
+        };
+        let mut unanswered: Vec<Token> = waiting.drain(left_to_task..).map(|(token, _)| token).collect();
+
+        self.check_at = if waiting.is_empty() {
+            NEVER
+        } else if has_begun {
+            now.plus(CHECK_INTERVAL)
+        } else {
+            // The pauses double while the task waits for its thread.
+            now.plus(now.since(self.began_at).max(CHECK_INTERVAL))
+        };
+
         if self.is_stale || !is_trusted {
             unanswered.splice(..0, answered.drain(..).map(|(token, _)| token));
         }

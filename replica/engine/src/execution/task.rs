@@ -74,20 +74,30 @@ impl Task {
             Work::Blocks { mut executor, blocks, is_inline } => {
                 let mut executed = Vec::with_capacity(blocks.len());
                 let applied = try_reading(|| apply(&mut executor, blocks, is_inline, &mut executed));
-                let obstacle = applied.map_or_else(|fault| Some(Obstacle::Unreadable(fault)), Result::err);
+                let obstacle = match applied {
+                    Ok(Ok(())) => None,
+                    Ok(Err(obstacle)) => Some(obstacle),
+                    Err(fault) => Some(Obstacle::Unreadable(fault)),
+                };
                 let is_lost = matches!(obstacle, Some(Obstacle::Unreadable(_)));
-                let summary = (executor.has_spilled() && !is_lost).then(|| Box::new(super::Summary::of(&executor)));
+                let needs_summary = executor.has_spilled() && !is_lost;
+                let summary = if needs_summary { Some(Box::new(super::Summary::of(&executor))) } else { None };
                 TaskDone { results: Results::Blocks(executor, executed, summary), obstacle }
             }
             Work::Reads { state, reads, time } => {
-                let answered = try_reading(|| answer(*state, time, &reads)).unwrap_or_else(|fault| Err(fault.into()));
-                let obstacle = answered.err().map(Obstacle::Unavailable);
+                let obstacle = match try_reading(|| answer(*state, time, &reads)) {
+                    Ok(Ok(())) => None,
+                    Ok(Err(unavailable)) => Some(Obstacle::Unavailable(unavailable)),
+                    // Reads change nothing, so a file that fails does not cost the state here.
+                    Err(fault) => Some(Obstacle::Unavailable(fault.into())),
+                };
                 TaskDone { results: Results::Reads(reads), obstacle }
             }
         }
     }
 }
 
+/// Applies `blocks` in order and adds them to `executed`, until the task has taken its steps or meets an obstacle.
 fn apply(
     executor: &mut Executor,
     blocks: Vec<Block>,
@@ -103,19 +113,15 @@ fn apply(
         let before = executor.context();
         let applied = executor.try_apply(block.header(), block.hash(), &commands).map_err(Obstacle::Unavailable)?;
         steps += applied.steps;
-        let writes = executor.writes();
-        executed.push(ExecutedBlock {
-            digest: executor.digest(),
-            writes: Bytes::copy_from_slice(&writes[..writes.len().min(KEPT_WRITE_BYTES)]),
-            changed: executor.changed_since(&before),
-            frozen: applied.snapshot_point.then(|| Box::new(executor.freeze())),
-            replies: executor.is_byzantine().then(|| {
-                let body = Body::from_bytes(block.body()).unwrap_or_default();
-                Box::new(Replies::new(&body.frames, &applied.outcomes).with_recalled(applied.recalled.clone()))
-            }),
-            applied,
-            block,
-        });
+
+        let digest = executor.digest();
+        let all_writes = executor.writes();
+        let kept_bytes = all_writes.len().min(KEPT_WRITE_BYTES);
+        let writes = Bytes::copy_from_slice(&all_writes[..kept_bytes]);
+        let changed = executor.changed_since(&before);
+        let frozen = if applied.snapshot_point { Some(Box::new(executor.freeze())) } else { None };
+        let replies = if executor.is_byzantine() { Some(reply_tree(&block, &applied)) } else { None };
+        executed.push(ExecutedBlock { block, applied, digest, writes, changed, frozen, replies });
         if steps >= TASK_STEPS {
             break;
         }
@@ -123,33 +129,52 @@ fn apply(
     Ok(())
 }
 
+/// Builds the Merkle tree of the replies to the frames of a Byzantine block.
+fn reply_tree(block: &Block, applied: &Applied) -> Box<Replies> {
+    let body = Body::from_bytes(block.body()).unwrap_or_default();
+    let replies = Replies::new(&body.frames, &applied.outcomes);
+    Box::new(replies.with_recalled(applied.recalled.clone()))
+}
+
+/// Answers the waiting reads one by one, until none is left or the task has reached a limit.
 fn answer(state: QueryState, time: LogTime, reads: &Batch) -> Result<(), Unavailable> {
-    let (mut reader, mut bytes) = (state.reader()?.at(time), 0);
+    let mut reader = state.reader()?.at(time);
+    let mut bytes = 0;
     let mut progress = reads.lock();
     while bytes <= REPLY_BYTES && reader.steps() < TASK_STEPS {
         if progress.waiting.len() > 1 && progress.started.is_multiple_of(Store::PREFETCH_BATCH) {
             let upcoming = progress.waiting.iter().take(Store::PREFETCH_BATCH);
-            reader.prefetch(&upcoming.filter_map(|(_, read)| read.query()).collect::<Vec<_>>());
+            let queries: Vec<_> = upcoming.filter_map(|(_, read)| read.query()).collect();
+            reader.prefetch(&queries);
         }
         let Some((token, read)) = progress.waiting.pop_front() else { break };
         progress.started += 1;
+        // The engine must be able to take answers and waiting reads while a slow query runs.
         drop(progress);
-        reader.set_caller(match &read {
+
+        let caller = match &read {
             Operation::ReadAs(read) | Operation::Trace(read) => &read.0,
             _ => &Caller::ANONYMOUS,
-        });
+        };
+        reader.set_caller(caller);
         let result = try_reading(|| match &read {
             Operation::Inspect(inspection) => reader.inspect(inspection),
             Operation::Trace(read) => Ok(reader.trace(&read.1).encode()),
-            read => read.query().map_or(Ok(Bytes::new()), |query| reader.query(query)),
+            read => match read.query() {
+                Some(query) => reader.query(query),
+                // A barrier only waits for its read index.
+                None => Ok(Bytes::new()),
+            },
         });
         let result = match result {
             Ok(result) => result,
             Err(fault) => {
+                // The engine takes the waiting reads back at the end of the task, and queues them again.
                 reads.lock().waiting.push_front((token, read));
                 return Err(fault.into());
             }
         };
+
         let answer = match result {
             Ok(reply) => {
                 bytes += reply.len();

@@ -14,7 +14,7 @@ use lockstep_bft::{Effects, LogSpace, Message, NotAdmitted, Replica, Timing};
 use lockstep_consensus::{Moment, RestoredBlocks, Serve};
 use lockstep_machine::{AwaitedCode, Executor, try_reading};
 use lockstep_proof::{CertifiedBlock, EpochChange, Frame, ProofError, Replies, Request, Verified};
-use lockstep_types::{Block, Capacity, Digest, FeatureLevel, Slot};
+use lockstep_types::{Block, Capacity, Digest, FeatureLevel, Height, Slot};
 use lockstep_wal::Disk;
 
 use super::{Context, Notice};
@@ -68,8 +68,10 @@ impl Byzantine {
         match notice {
             Notice::Durable(seq) => bft.on_durable(now, seq),
             Notice::Applied { height, .. } => {
-                // After a fault, the engine replaces the state and reports that one.
-                let _ = try_reading(|| cx.execution.executor().map(|state| self.read_state(state)));
+                if let Some(state) = cx.execution.executor() {
+                    // After a fault, the engine replaces the state and reports that one.
+                    let _ = try_reading(|| self.read_state(state));
+                }
                 self.consensus.replica.on_applied(height);
             }
             Notice::Offer(offer) => self.consensus.offer = offer,
@@ -100,15 +102,18 @@ impl Byzantine {
     /// same revision covers the awaited code.
     fn read_state(&mut self, state: &Executor) {
         let bft = &mut self.consensus.replica;
-        self.capacity = bft.config().member(bft.me()).and_then(|me| state.capacity_report(me));
+        let own_id = bft.config().member(bft.me());
+        self.capacity = own_id.and_then(|replica| state.capacity_report(replica));
         bft.on_level(state.feature_level());
         bft.on_mandate(state.applied(), state.mandate());
+
         let revision = state.keys_revision();
         if self.awaited.is_some() && state.has_compiled(bft.me()) {
             self.awaited = None;
         }
         if self.keys_revision != revision {
-            self.awaited = bft.config().voter(bft.me()).and_then(|_| state.awaited_code(bft.me()));
+            let is_voter = bft.config().voter(bft.me()).is_some();
+            self.awaited = if is_voter { state.awaited_code(bft.me()) } else { None };
             bft.set_client_keys(state.client_keys().collect());
             self.keys_revision = revision;
         }
@@ -123,9 +128,11 @@ impl Byzantine {
         let bft = &mut self.consensus.replica;
         let mut unheard_by: BTreeMap<Slot, Vec<Slot>> = BTreeMap::new();
         for (peer, report) in peers {
-            let unheard = report.iter().flat_map(|report| report.unheard.among(bft.config()));
-            for voter in unheard.filter(|voter| voter != peer) {
-                unheard_by.entry(voter).or_default().push(*peer);
+            let Some(report) = report else { continue };
+            for voter in report.unheard.among(bft.config()) {
+                if voter != *peer {
+                    unheard_by.entry(voter).or_default().push(*peer);
+                }
             }
         }
         bft.set_broken_links(unheard_by);
@@ -137,7 +144,8 @@ impl Byzantine {
     }
 
     pub fn on_executed(&mut self, block: &Block, digest: Digest, replies: Replies, out: &mut Outbox) {
-        self.receipts.on_executed(replies.statement(block, digest), replies, &self.consensus.replica, out);
+        let statement = replies.statement(block, digest);
+        self.receipts.on_executed(statement, replies, &self.consensus.replica, out);
     }
 
     /// Limits the frames to this replica's own disk, and has a changed capacity or a finished compilation reported.
@@ -145,15 +153,16 @@ impl Byzantine {
         let bft = &mut self.consensus.replica;
         let machine = &cx.snapshots.spec().machine;
         bft.set_log_space(space, Arc::new(FrameScreen(Arc::clone(machine))));
+
         let capacity = report.to_signed(self.capacity);
         if Some(capacity) != self.capacity {
             bft.submit_report(now, Request::ReportCapacity(capacity).encode());
         }
-        if let Some(AwaitedCode { code, active_limits, report }) = &self.awaited
-            && cx.execution.memory_bytes.is_none_or(|bytes| code.limits.new_shortage(*active_limits, bytes).is_none())
-            && machine.is_compiled(code)
-        {
-            bft.submit_report(now, report.encode());
+
+        let Some(AwaitedCode { code, active_limits, report: compiled }) = &self.awaited else { return };
+        let shortage = cx.execution.memory_bytes.and_then(|bytes| code.limits.new_shortage(*active_limits, bytes));
+        if shortage.is_none() && machine.is_compiled(code) {
+            bft.submit_report(now, compiled.encode());
         }
     }
 
@@ -181,6 +190,7 @@ impl Byzantine {
         cx.log.on_history_repeated(before);
     }
 
+    /// Submits a client's frame to consensus and waits for its receipts, or refuses it.
     pub fn on_frame(
         &mut self,
         now: Moment,
@@ -193,7 +203,8 @@ impl Byzantine {
             return cx.outbox.answer_frame(token, Err(FrameRefusal::Unavailable));
         }
         let bft = &mut self.consensus.replica;
-        let (id, lag) = (frame.id(), bft.network_head().above(cx.execution.applied()));
+        let id = frame.id();
+        let lag = bft.network_head().above(cx.execution.applied());
         match bft.submit(now, frame) {
             Ok(()) => self.receipts.wait(now, id, token, deadline),
             Err(refusal) => {
@@ -227,32 +238,55 @@ impl Byzantine {
     pub fn poll(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
         let bft = &mut self.consensus.replica;
         let state = cx.execution.summary();
-        bft.set_tick(state.next_timer.filter(|_| state.applied == bft.chain().head().height).map(ticker::idle_pause));
+        // Blocks that are not applied yet may change the timers.
+        let is_caught_up = state.applied == bft.chain().head().height;
+        let next_timer = if is_caught_up { state.next_timer } else { None };
+        bft.set_tick(next_timer.map(ticker::idle_pause));
         let clock = cx.clock.read(now);
         bft.set_clock_disputed(clock.is_disputed);
-        if cx.execution.lacks_floor() {
-            let BootReport { boot, nonce, .. } = self.boot_report;
-            // At its first start, a voter of the genesis has no past, not even that of a member which it replaces.
-            let floor = if boot == 1 && cx.snapshots.spec().genesis.configuration().voter(bft.me()).is_some() {
-                bft.leader().map(|_| bft.network_head())
-            } else {
-                bft.barrier(now, (u128::from(boot) << 64 | u128::from(nonce)).to_be_bytes())
-            };
-            floor.into_iter().for_each(|height| cx.execution.set_floor(height));
+
+        if cx.execution.lacks_floor()
+            && let Some(floor) = self.find_floor(now, cx)
+        {
+            cx.execution.set_floor(floor);
         }
-        bft.poll(now, clock.time);
+
+        self.consensus.replica.poll(now, clock.time);
         self.receipts.poll(now, cx.outbox);
         self.apply_effects(cx);
+    }
+
+    /// Returns a height that includes every state that clients may have seen at this replica's address, once one is
+    /// known.
+    fn find_floor(&mut self, now: Moment, cx: &Context<'_, impl Disk>) -> Option<Height> {
+        let bft = &mut self.consensus.replica;
+        let BootReport { boot, nonce, .. } = self.boot_report;
+        // At its first start, a voter of the genesis has no past, not even that of a member which it replaces.
+        let has_no_past = boot == 1 && cx.snapshots.spec().genesis.configuration().voter(bft.me()).is_some();
+        if has_no_past {
+            return if bft.leader().is_some() { Some(bft.network_head()) } else { None };
+        }
+        // No earlier process of this replica may have used the barrier's nonce.
+        let barrier_nonce = (u128::from(boot) << 64) | u128::from(nonce);
+        bft.barrier(now, barrier_nonce.to_be_bytes())
     }
 
     fn apply_effects(&mut self, cx: &mut Context<'_, impl Disk>) {
         let bft = &mut self.consensus.replica;
         let Effects { send, persist, serve, faults } = bft.take_effects();
         cx.outbox.set_epoch(bft.config().epoch());
-        send.iter().for_each(|(recipients, message)| cx.outbox.send_byzantine(recipients, message));
-        persist.into_iter().for_each(|(seq, record)| cx.log.push_byzantine(seq, record));
+        for (recipients, message) in &send {
+            cx.outbox.send_byzantine(recipients, message);
+        }
+        for (seq, record) in persist {
+            cx.log.push_byzantine(seq, record);
+        }
         let committed = bft.chain().head();
-        cx.to_serve.extend(serve.into_iter().map(|(to, after)| Serve { to, after, upto: committed.height, committed }));
-        faults.into_iter().for_each(|(from, fault)| cx.outbox.report_fault(from, fault));
+        for (to, after) in serve {
+            cx.to_serve.push_back(Serve { to, after, upto: committed.height, committed });
+        }
+        for (from, fault) in faults {
+            cx.outbox.report_fault(from, fault);
+        }
     }
 }

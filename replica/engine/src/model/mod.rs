@@ -97,8 +97,12 @@ impl Model {
 
     /// Returns whether the shared components may receive a message from this sender.
     pub fn admits(&mut self, now: Moment, from: Slot, epoch: Epoch) -> bool {
-        let is_heard = if let Model::Crash(crash) = self { crash.hears(now, from) } else { true };
-        is_heard && self.accepts(from, epoch)
+        if let Model::Crash(crash) = self
+            && !crash.hears(now, from)
+        {
+            return false;
+        }
+        self.accepts(from, epoch)
     }
 }
 

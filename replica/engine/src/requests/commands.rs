@@ -81,7 +81,8 @@ impl Commands {
             let result = ForwardResult::Outcome(Outcome::Invalid { reason: Invalid::Malformed });
             return out.send(from, PeerMessage::ForwardReply { id, result });
         }
-        if self.queue_bytes + command.len() > PENDING_BYTES_MAX || self.queue.len() >= PENDING_MAX {
+        let is_full = self.queue_bytes + command.len() > PENDING_BYTES_MAX || self.queue.len() >= PENDING_MAX;
+        if is_full {
             return out.send(from, PeerMessage::ForwardReply { id, result: ForwardResult::Overloaded });
         }
         self.forwarded.insert((from, id));
@@ -122,24 +123,29 @@ impl Commands {
         }
     }
 
-    /// Returns the body of a block with the leader's own `commands` and, if it `takes_queued`, as many queued commands as
-    /// fit. They lose their callers unless it `keeps_callers`.
+    /// Returns the body of a block with the leader's own `commands` and, if it `takes_queued`, as many queued commands
+    /// as fit. They lose their callers unless it `keeps_callers`.
     pub fn next_proposal(
         &mut self,
         mut commands: Vec<Bytes>,
         takes_queued: bool,
         keeps_callers: bool,
     ) -> (Bytes, Proposal) {
-        let (mut submitters, own) = (vec![Submitter::Internal; commands.len()], commands.len());
+        let own_count = commands.len();
+        let mut submitters = vec![Submitter::Internal; own_count];
         let mut size = PREFIX_BYTES + commands.iter().map(|command| PREFIX_BYTES + command.len()).sum::<usize>();
         while takes_queued && let Some((_, command)) = self.queue.front() {
             size += PREFIX_BYTES + command.len();
-            if commands.len() > own && (size > self.block_bytes || commands.len() == BLOCK_COMMANDS_MAX) {
+            let is_full = size > self.block_bytes || commands.len() == BLOCK_COMMANDS_MAX;
+            // The first queued command is taken whatever its size, so that it cannot block the queue.
+            let has_taken_any = commands.len() > own_count;
+            if is_full && has_taken_any {
                 break;
             }
             let (submitter, command) = self.queue.pop_front().expect("the queue is not empty");
             self.queue_bytes -= command.len();
-            commands.push(if keeps_callers { command } else { command.slice_ref(for_older_release(&command)) });
+            let command = if keeps_callers { command } else { command.slice_ref(for_older_release(&command)) };
+            commands.push(command);
             submitters.push(submitter);
         }
         (block::encode_body(&commands), Proposal(submitters))
@@ -147,12 +153,14 @@ impl Commands {
 
     pub fn on_proposed(&mut self, proposal: Proposal, block: BlockRef, pending: &mut Pending, out: &mut Outbox) {
         // An existing entry is a block from an earlier view of this leader that has since been replaced.
-        if let Some((_, replaced)) = self.proposed.insert(block.height, (block, proposal)) {
-            self.decline(replaced.0, pending, out);
+        let replaced = self.proposed.insert(block.height, (block, proposal));
+        if let Some((_, Proposal(submitters))) = replaced {
+            self.decline(submitters, pending, out);
         }
     }
 
     /// Delivers the outcomes of an applied block, if it is the block that this replica proposed at that height.
+    /// `recalled` holds the sorted positions of the commands whose outcome is the stored result of an idempotency key.
     pub fn on_applied(
         &mut self,
         block: BlockRef,
@@ -166,8 +174,12 @@ impl Commands {
             return self.decline(submitters, pending, out);
         }
         for (index, (submitter, outcome)) in submitters.into_iter().zip(outcomes).enumerate() {
+            let is_recalled = recalled.binary_search(&index).is_ok();
+            if !is_recalled {
+                self.answer(submitter, outcome, pending, out);
+                continue;
+            }
             match submitter {
-                _ if recalled.binary_search(&index).is_err() => self.answer(submitter, outcome, pending, out),
                 Submitter::Client(token) => pending.answer_recalled(token, outcome, out),
                 Submitter::Peer(to, id) => self.reply_to_peer(to, id, ForwardResult::Recalled(outcome), out),
                 Submitter::Internal => {}
@@ -200,9 +212,11 @@ impl Commands {
     /// Declines the blocks that can never commit because a later view has committed a block below them. Waiting for
     /// other blocks to take their heights could take indefinitely on an idle service.
     pub fn retry_superseded(&mut self, committed: BlockRef, pending: &mut Pending, out: &mut Outbox) {
-        if committed.view == std::mem::replace(&mut self.committed_view, committed.view) {
+        if committed.view == self.committed_view {
             return;
         }
+        self.committed_view = committed.view;
+
         let above = committed.height.next()..;
         let superseded = self.proposed.extract_if(above, |_, (block, _)| block.view < committed.view);
         let submitters: Vec<Submitter> = superseded.flat_map(|(_, (_, proposal))| proposal.0).collect();

@@ -90,7 +90,8 @@ impl Requests {
     }
 
     pub fn set_timing(&mut self, timing: RequestTiming) {
-        (self.timing, self.reads.pause) = (timing, timing.pause());
+        self.timing = timing;
+        self.reads.pause = timing.pause();
     }
 
     pub fn set_leader_unreachable(&mut self, is_unreachable: bool) {
@@ -100,7 +101,7 @@ impl Requests {
     /// Returns the leader to which requests can go.
     #[inline]
     fn reachable_leader(&self, now: Moment, consensus: &CrashConsensus) -> Option<Slot> {
-        consensus.leader(now).filter(|_| !self.is_leader_unreachable)
+        if self.is_leader_unreachable { None } else { consensus.leader(now) }
     }
 
     pub fn pending_count(&self) -> usize {
@@ -117,11 +118,11 @@ impl Requests {
     }
 
     pub fn on_peer_connected(&mut self, peer: Slot, supported: FeatureLevel) {
-        _ = if supported < FeatureLevel::CLOCKS {
-            self.older_peers.insert(peer)
+        if supported < FeatureLevel::CLOCKS {
+            self.older_peers.insert(peer);
         } else {
-            self.older_peers.remove(&peer)
-        };
+            self.older_peers.remove(&peer);
+        }
     }
 
     /// Notes the service's feature level. No older release can lead a service that has callers.
@@ -154,6 +155,7 @@ impl Requests {
         if !self.pending.has_capacity_for(&operation) {
             return out.reply(token, Answer::Refused(Refusal::Overloaded));
         }
+
         if self.pending.is_empty() {
             self.scan_at = now.plus(SCAN_INTERVAL);
         }
@@ -169,13 +171,19 @@ impl Requests {
     #[must_use]
     pub fn poll(&mut self, now: Moment, consensus: &CrashConsensus, out: &mut Outbox) -> Option<ReadId> {
         self.commands.retry_superseded(consensus.committed(), &mut self.pending, out);
+
         let leader = self.reachable_leader(now, consensus);
         let is_leader = consensus.is_leader();
         if leader != self.leader {
-            (self.leader, self.leader_since, self.election_since, self.scan_at) = (leader, now, None, now);
+            self.leader = leader;
+            self.leader_since = now;
+            self.election_since = None;
+            self.scan_at = now;
             self.on_leader_changed(is_leader, out);
         }
-        self.election_since.get_or_insert(now);
+        if self.election_since.is_none() {
+            self.election_since = Some(now);
+        }
         if now >= self.scan_at {
             self.scan_at = now.plus(SCAN_INTERVAL);
             self.scan(now, consensus, out);
@@ -199,12 +207,12 @@ impl Requests {
 
     /// Starts an attempt at a pending request.
     fn dispatch(&mut self, now: Moment, token: Token, leader: Slot, is_leader: bool, out: &mut Outbox) {
-        let forward_to = (!is_leader).then_some(leader);
+        let forward_to = if is_leader { None } else { Some(leader) };
         match self.pending.start_attempt(now, token, forward_to) {
             Some(Operation::Command(command)) => {
-                let is_for_older = !is_leader && self.older_peers.contains(&leader);
+                let must_drop_caller = !is_leader && self.older_peers.contains(&leader);
                 let command =
-                    if is_for_older { command.slice_ref(for_older_release(command)) } else { command.clone() };
+                    if must_drop_caller { command.slice_ref(for_older_release(command)) } else { command.clone() };
                 match forward_to {
                     Some(to) => out.send(to, PeerMessage::Forward { id: self.pending.wire_id(token), command }),
                     None => self.commands.enqueue(Submitter::Client(token), command),
@@ -239,20 +247,27 @@ impl Requests {
     /// Expires and retries requests. A periodic scan is cheaper than an index by deadline, which every request would
     /// have to update.
     fn scan(&mut self, now: Moment, consensus: &CrashConsensus, out: &mut Outbox) {
-        if self.pending.expire(now, out) {
+        let has_expired_any = self.pending.expire(now, out);
+        if has_expired_any {
             // Expired requests would otherwise pile up on a replica that cannot propose or is halted.
             self.reads.drop_closed(&self.pending);
             self.commands.drop_closed(&self.pending);
         }
-        let RequestTiming { election, delay, .. } = self.timing;
+
         if self.is_cut_off(now, consensus) {
             self.pending.refuse_undispatched(now, 0, out);
         } else if self.leader.is_none() && now.since(self.leader_since) >= self.election_wait() {
             // Connections that come and go must not hold a request for longer.
             self.pending.refuse_undispatched(now, self.election_wait(), out);
         }
+
+        let RequestTiming { election, delay, .. } = self.timing;
         // After this long, a follower agrees to replace its leader.
-        let is_silent = |peer| self.heard_at.get(&peer).is_none_or(|at| now.since(*at) >= election / 2);
+        let silence_max = election / 2;
+        let is_silent = |peer| match self.heard_at.get(&peer) {
+            Some(heard_at) => now.since(*heard_at) >= silence_max,
+            None => true,
+        };
         self.pending.abandon_overdue(now, delay, self.leader, is_silent, out);
         self.reads.retry_overdue(now, delay, &mut self.pending);
     }
@@ -264,9 +279,11 @@ impl Requests {
 
     /// Returns whether this replica has no leader, and does not expect one soon.
     pub fn is_cut_off(&self, now: Moment, consensus: &CrashConsensus) -> bool {
-        let is_overdue = self.election_since.is_some_and(|since| now.since(since) >= self.election_wait());
-        let is_removed = || consensus.diagnostics(now).standing == Standing::Removed;
-        self.leader.is_none() && (is_overdue || self.is_leader_unreachable || is_removed())
+        if self.leader.is_some() {
+            return false;
+        }
+        let is_election_overdue = self.election_since.is_some_and(|since| now.since(since) >= self.election_wait());
+        is_election_overdue || self.is_leader_unreachable || consensus.diagnostics(now).standing == Standing::Removed
     }
 
     // Commands.
@@ -291,8 +308,13 @@ impl Requests {
         if current == FeatureLevel::LATEST {
             return current;
         }
-        let higher = |best, level| if level > best && is_allowed(level) { level } else { best };
-        self.commands.required_levels().fold(current, higher)
+        let mut highest = current;
+        for level in self.commands.required_levels() {
+            if level > highest && is_allowed(level) {
+                highest = level;
+            }
+        }
+        highest
     }
 
     /// Returns whether a queued command names its caller.
@@ -310,8 +332,8 @@ impl Requests {
         self.commands.screen(screen, &mut self.pending, out);
     }
 
-    /// Returns the body of a block with the leader's `own` commands and, if it `takes_queued`, as many queued commands as
-    /// fit. The caller proposes the body and then calls [`Self::on_proposed`].
+    /// Returns the body of a block with the leader's `own` commands and, if it `takes_queued`, as many queued commands
+    /// as fit. The caller proposes the body and then calls [`Self::on_proposed`].
     pub fn next_proposal(&mut self, own: Vec<Bytes>, takes_queued: bool, keeps_callers: bool) -> (Bytes, Proposal) {
         self.commands.next_proposal(own, takes_queued, keeps_callers)
     }
@@ -375,9 +397,8 @@ impl Requests {
         consensus: &CrashConsensus,
         out: &mut Outbox,
     ) {
-        if self.reads.on_index_reply(from, id, height)
-            && let Some(leader) = self.reachable_leader(now, consensus)
-        {
+        let was_in_flight = self.reads.on_index_reply(from, id, height);
+        if was_in_flight && let Some(leader) = self.reachable_leader(now, consensus) {
             self.reads.request_index(now, leader, out);
         }
     }
@@ -390,16 +411,9 @@ impl Requests {
     /// Ends reads whose clients have disconnected, as if they had expired.
     pub fn on_abandoned(&mut self, reads: &[Token], out: &mut Outbox) {
         for &token in reads {
-            if matches!(
-                self.pending.operation(token),
-                Some(
-                    Operation::Read(_)
-                        | Operation::ReadAs(_)
-                        | Operation::Trace(_)
-                        | Operation::Inspect(_)
-                        | Operation::Barrier
-                )
-            ) {
+            let Some(operation) = self.pending.operation(token) else { continue };
+            let is_read = !matches!(operation, Operation::Command(_));
+            if is_read {
                 self.pending.answer(token, Answer::Refused(Refusal::Deadline { never_proposed: true }), out);
             }
         }

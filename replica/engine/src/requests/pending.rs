@@ -1,4 +1,16 @@
 //! The table of requests from this replica's own clients, and the rules for retrying them.
+//!
+//! A command without a session must not run twice. On a follower, it might take this way:
+//!
+//! ```text
+//! event                          location        attempts
+//! it arrives, no leader known    Local           0
+//! replica 1 leads                Forwarded to 1  1
+//! replica 1 replies NotLeader    Declined by 1   1
+//! replica 2 leads                Local           0    the declined attempt had no effect, so a retry is safe
+//! the same poll dispatches it    Forwarded to 2  1
+//! no reply comes in time         removed              it may be in a log, so the client gets LeaderLost
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,11 +90,15 @@ impl Request {
     fn is_overdue(&self, now: Moment, delay: u64, leader: Option<Slot>, is_silent: impl Fn(Slot) -> bool) -> bool {
         match self.location {
             Location::Local => false,
-            Location::Forwarded { to, .. } if leader.is_some_and(|leader| leader != to) && is_silent(to) => true,
-            Location::Forwarded { to, since } if leader == Some(to) && !self.is_idempotent() => {
-                now.since(since) >= ABANDON_TIMEOUT + delay
+            Location::Forwarded { to, since } => {
+                let was_replaced = leader.is_some_and(|leader| leader != to);
+                if was_replaced && is_silent(to) {
+                    return true;
+                }
+                let still_leads = leader == Some(to);
+                let timeout = if still_leads && !self.is_idempotent() { ABANDON_TIMEOUT } else { RETRY_TIMEOUT };
+                now.since(since) >= timeout + delay
             }
-            Location::Forwarded { since, .. } => now.since(since) >= RETRY_TIMEOUT + delay,
             Location::Declined { since, .. } => now.since(since) >= RETRY_TIMEOUT,
         }
     }
@@ -202,7 +218,9 @@ impl Pending {
             Location::Forwarded { to, .. } => Some(to) != leader && request.is_idempotent(),
             Location::Declined { by, .. } => Some(by) != leader,
         });
-        stale.into_iter().for_each(|token| self.retry(token));
+        for token in stale {
+            self.retry(token);
+        }
     }
 
     /// Abandons the attempts that have timed out. The network may add `delay` microseconds to each.
@@ -214,7 +232,8 @@ impl Pending {
         is_silent: impl Fn(Slot) -> bool,
         out: &mut Outbox,
     ) {
-        for token in self.select(|request| request.is_overdue(now, delay, leader, &is_silent)) {
+        let overdue = self.select(|request| request.is_overdue(now, delay, leader, &is_silent));
+        for token in overdue {
             self.abandon_attempt(token, out);
         }
     }
@@ -242,7 +261,8 @@ impl Pending {
 
     /// Refuses all reads.
     pub fn refuse_reads(&mut self, refusal: Refusal, out: &mut Outbox) {
-        for token in self.select(|request| !matches!(request.operation, Operation::Command(_))) {
+        let reads = self.select(|request| !matches!(request.operation, Operation::Command(_)));
+        for token in reads {
             self.answer(token, Answer::Refused(refusal), out);
         }
     }
@@ -263,15 +283,13 @@ impl Pending {
         out: &mut Outbox,
     ) {
         let Some((token, request)) = self.find_forwarded(id) else { return };
-        let (is_first_attempt, is_current) = (request.attempts == 1, request.is_forwarded_to(from));
+        let is_command = matches!(request.operation, Operation::Command(_));
+        let is_first_attempt = request.attempts == 1;
+        let is_current = request.is_forwarded_to(from);
         match result {
             // An outcome is final even if it belongs to an earlier attempt, for example one before a reconnect.
-            ForwardResult::Outcome(outcome) if matches!(request.operation, Operation::Command(_)) => {
-                self.answer(token, Answer::Outcome(outcome), out);
-            }
-            ForwardResult::Recalled(outcome) if matches!(request.operation, Operation::Command(_)) => {
-                self.answer_recalled(token, outcome, out);
-            }
+            ForwardResult::Outcome(outcome) if is_command => self.answer(token, Answer::Outcome(outcome), out),
+            ForwardResult::Recalled(outcome) if is_command => self.answer_recalled(token, outcome, out),
             ForwardResult::Unknown if is_current => self.abandon_attempt(token, out),
             ForwardResult::Outcome(_) | ForwardResult::Recalled(_) | ForwardResult::Unknown => {}
             // `Overloaded` tells the client that the command was never proposed, which is certain only for a first
@@ -300,6 +318,7 @@ impl Pending {
     /// Returns the pending request that this process forwarded with the wire id `id`.
     fn find_forwarded(&mut self, id: u64) -> Option<(Token, &mut Request)> {
         let token = Token::from_wire_id(id);
+        // An earlier process of this replica may have used the same token.
         if id != self.wire_id(token) {
             return None;
         }

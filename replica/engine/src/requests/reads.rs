@@ -7,7 +7,15 @@
 //! the leader in flight, and reads that arrive meanwhile form the next batch. They must not join the request in flight,
 //! because its index may predate them. See `docs/internals/protocol.md#reads`.
 //!
-//! On a distant link, that wait would add half a round trip. Batches then overlap, with a short pause between them.
+//! ```text
+//! read a arrives      a follower sends ReadIndex 1 for the batch [a]
+//! reads b, c arrive   they form the next batch, because request 1 is in flight
+//! reply 1: height 7   a waits until block 7 is applied; the follower sends ReadIndex 2 for [b, c]
+//! reply 2: height 9   b and c wait until block 9 is applied
+//! ```
+//!
+//! On a distant link, the wait for the request in flight would add half a round trip. Batches then overlap, with a
+//! short pause between them.
 //!
 //! A replica that has just started obtains one read index even without a read. It is the floor of its state.
 
@@ -94,11 +102,13 @@ impl Reads {
 
     /// Asks for a read index at intervals, until this process has one.
     pub fn probe(&mut self, now: Moment) {
-        if self.lowest_index.is_none() && now >= self.probe_at && !self.awaits_index() {
-            (self.wants_index, self.probe_at) = (true, now.plus(PROBE_INTERVAL));
-            // An earlier probe may have been lost.
-            self.in_flight.retain(|request| !request.tokens.is_empty());
+        if self.lowest_index.is_some() || now < self.probe_at || self.awaits_index() {
+            return;
         }
+        self.wants_index = true;
+        self.probe_at = now.plus(PROBE_INTERVAL);
+        // An earlier probe may have been lost.
+        self.in_flight.retain(|request| !request.tokens.is_empty());
     }
 
     /// Returns whether a read index is on its way, or will be requested again, without another probe.
@@ -115,24 +125,32 @@ impl Reads {
     /// Takes the current batch if there is one, there is room for it, and the pause has ended.
     #[inline]
     fn close_batch(&mut self, now: Moment, has_room: bool) -> Option<Vec<Token>> {
-        let (is_ready, due) =
-            (has_room && (!self.batch.is_empty() || self.wants_index), self.closed_at.plus(self.pause));
-        self.wake_at = (is_ready && now < due).then_some(due);
-        (is_ready && now >= due).then(|| {
-            self.closed_at = now;
-            self.take_batch()
-        })
+        let has_batch = !self.batch.is_empty() || self.wants_index;
+        if !has_batch || !has_room {
+            self.wake_at = None;
+            return None;
+        }
+        let pause_end = self.closed_at.plus(self.pause);
+        if now < pause_end {
+            self.wake_at = Some(pause_end);
+            return None;
+        }
+        self.closed_at = now;
+        Some(self.take_batch())
     }
 
+    /// Lets the reads of a batch wait until their read index, `height`, is applied.
     fn on_index(&mut self, height: Height, tokens: Vec<Token>) {
-        self.lowest_index = Some(self.lowest_index.map_or(height, |lowest| lowest.min(height)));
+        let lowest = self.lowest_index.unwrap_or(height);
+        self.lowest_index = Some(lowest.min(height));
         if !tokens.is_empty() {
             self.by_height.entry(height).or_default().extend(tokens);
         }
     }
 
     pub fn take_batch(&mut self) -> Vec<Token> {
-        (self.wants_index, self.wake_at) = (false, None);
+        self.wants_index = false;
+        self.wake_at = None;
         std::mem::take(&mut self.batch)
     }
 
@@ -140,14 +158,18 @@ impl Reads {
     pub fn confirm_batch(&mut self, now: Moment) -> Option<ReadId> {
         // Consensus confirms nothing before the view's first block commits, so batches pile up while disks are stalled.
         // Half of the capacity is reserved for peers.
-        let tokens = self.close_batch(now, self.confirming.len() < CONFIRMING_MAX / 2)?;
+        let has_room = self.confirming.len() < CONFIRMING_MAX / 2;
+        let tokens = self.close_batch(now, has_room)?;
         Some(self.confirm(Reader::Clients(tokens)))
     }
 
     /// Registers a peer's request and returns its id for consensus. An excess request is dropped, and the peer retries
     /// it.
     pub fn confirm_for_peer(&mut self, from: Slot, id: u64) -> Option<ReadId> {
-        (self.confirming.len() < CONFIRMING_MAX).then(|| self.confirm(Reader::Peer(from, id)))
+        if self.confirming.len() >= CONFIRMING_MAX {
+            return None;
+        }
+        Some(self.confirm(Reader::Peer(from, id)))
     }
 
     /// Returns a new id. Its decision is ignored unless a reader is registered for it.
@@ -171,7 +193,11 @@ impl Reads {
         };
         match (reader, height) {
             (Reader::Clients(tokens), Some(height)) => self.on_index(height, tokens),
-            (Reader::Clients(tokens), None) => tokens.into_iter().for_each(|token| pending.retry(token)),
+            (Reader::Clients(tokens), None) => {
+                for token in tokens {
+                    pending.retry(token);
+                }
+            }
             (Reader::Peer(to, id), height) => out.send(to, PeerMessage::ReadIndexReply { id, height }),
         }
     }
@@ -179,7 +205,8 @@ impl Reads {
     /// Requests a read index for the current batch, unless it must wait for an earlier request.
     pub fn request_index(&mut self, now: Moment, leader: Slot, out: &mut Outbox) {
         let limit = if self.pause == 0 { 1 } else { IN_FLIGHT_MAX };
-        let Some(tokens) = self.close_batch(now, self.in_flight.len() < limit) else { return };
+        let has_room = self.in_flight.len() < limit;
+        let Some(tokens) = self.close_batch(now, has_room) else { return };
         self.last_id += 1;
         let id = wire_id(self.boot, self.last_id);
         self.in_flight.push_back(IndexRequest { id, to: leader, sent: now, tokens });
@@ -190,9 +217,14 @@ impl Reads {
     pub fn on_index_reply(&mut self, from: Slot, id: u64, height: Option<Height>) -> bool {
         let position = self.in_flight.iter().position(|request| request.id == id && request.to == from);
         let Some(request) = position.and_then(|position| self.in_flight.remove(position)) else {
-            // On a slow link, each probe is replaced before its reply arrives.
-            let is_own = (wire_id(self.boot, 1)..=wire_id(self.boot, self.last_id)).contains(&id);
-            height.filter(|_| is_own).into_iter().for_each(|height| self.on_index(height, Vec::new()));
+            // On a slow link, each probe is replaced before its reply arrives. The reply to any request of this process
+            // still gives a floor.
+            let own_ids = wire_id(self.boot, 1)..=wire_id(self.boot, self.last_id);
+            if own_ids.contains(&id)
+                && let Some(height) = height
+            {
+                self.on_index(height, Vec::new());
+            }
             return false;
         };
         match height {
@@ -205,7 +237,8 @@ impl Reads {
 
     /// Returns whether the read index of any read is applied.
     pub fn has_ready(&self, applied: Height) -> bool {
-        self.by_height.first_key_value().is_some_and(|(height, _)| *height <= applied || planted!("read-before-apply"))
+        let Some((lowest, _)) = self.by_height.first_key_value() else { return false };
+        *lowest <= applied || planted!("read-before-apply")
     }
 
     /// Takes a bounded number of the reads whose read index is applied.
@@ -215,11 +248,15 @@ impl Reads {
             && self.has_ready(applied)
             && let Some(mut lowest) = self.by_height.first_entry()
         {
-            let count = lowest.get().len().min(TASK_READS);
-            reads.extend(
-                lowest.get_mut().drain(..count).filter_map(|token| Some((token, pending.operation(token)?.clone()))),
-            );
-            if lowest.get().is_empty() {
+            let tokens = lowest.get_mut();
+            let count = tokens.len().min(TASK_READS);
+            for token in tokens.drain(..count) {
+                // The read may have been refused meanwhile.
+                if let Some(operation) = pending.operation(token) {
+                    reads.push((token, operation.clone()));
+                }
+            }
+            if tokens.is_empty() {
                 lowest.remove();
             }
         }
@@ -237,14 +274,19 @@ impl Reads {
     pub fn retry_all(&mut self, pending: &mut Pending) {
         self.probe_at = Moment::default();
         let in_flight = self.in_flight.drain(..).flat_map(|request| request.tokens);
-        in_flight.chain(self.batch.drain(..)).chain(self.refused.drain(..)).for_each(|token| pending.retry(token));
+        for token in in_flight.chain(self.batch.drain(..)).chain(self.refused.drain(..)) {
+            pending.retry(token);
+        }
     }
 
     /// Retries the refused reads, and those whose request to the leader has timed out.
     pub fn retry_overdue(&mut self, now: Moment, delay: u64, pending: &mut Pending) {
-        let overdue = self.in_flight.partition_point(|request| now.since(request.sent) >= RETRY_TIMEOUT + delay);
-        let overdue = self.in_flight.drain(..overdue).flat_map(|request| request.tokens);
-        self.refused.drain(..).chain(overdue).for_each(|token| pending.retry(token));
+        let timeout = RETRY_TIMEOUT + delay;
+        let overdue_count = self.in_flight.partition_point(|request| now.since(request.sent) >= timeout);
+        let overdue = self.in_flight.drain(..overdue_count).flat_map(|request| request.tokens);
+        for token in self.refused.drain(..).chain(overdue) {
+            pending.retry(token);
+        }
     }
 
     /// Removes the reads whose clients have already been answered.

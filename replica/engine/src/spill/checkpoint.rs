@@ -46,8 +46,10 @@ impl CheckpointWrite {
     pub(crate) fn run(self, disk: &impl Disk) -> io::Result<Option<Checkpoint>> {
         // Growing the buffer would hold the sessions' replies twice.
         let mut out = Writer::with_capacity(self.state.stats().reply_bytes as usize + (4 << 20));
-        if self.state.write_checkpoint(self.sizes, out.raw(&encode_reference(self.block))).is_none() {
-            return remove(disk).map(|()| None);
+        out.raw(&encode_reference(self.block));
+        if self.state.write_checkpoint(self.sizes, &mut out).is_none() {
+            remove(disk)?;
+            return Ok(None);
         }
         let contents = sealed::seal(out.finish());
         if disk.free()? < self.reserve + contents.len() as u64 {
@@ -78,8 +80,15 @@ pub(crate) fn open(
     }
     let mut reader = Reader::new(sealed::read(disk, FILE)?.into());
     let restoring = Restoring::with_machine(&spec.genesis, Arc::clone(&spec.machine), spec.chunk_sizes);
-    let opened = read_reference(&mut reader).ok().zip(Executor::open_checkpoint(restoring, reader, volume));
-    Ok(opened.filter(|_| volume.files_in_use().into_iter().all(|file| files.contains(&file_name(file)))))
+    let block = read_reference(&mut reader);
+    let state = Executor::open_checkpoint(restoring, reader, volume);
+    let (Ok(block), Some(state)) = (block, state) else { return Ok(None) };
+
+    let has_all_files = volume.files_in_use().into_iter().all(|file| files.contains(&file_name(file)));
+    if !has_all_files {
+        return Ok(None);
+    }
+    Ok(Some((block, state)))
 }
 
 /// Decides when to write and to remove the checkpoint.
@@ -93,7 +102,8 @@ pub(crate) struct Checkpoints {
     /// The state as of the last seal, until it is written.
     next: Option<Box<Executor>>,
     /// The lineage of the state at the last seal, and the time of execution until then.
-    sealed: (Option<u64>, u64),
+    sealed_lineage: Option<u64>,
+    sealed_busy_time: u64,
     /// Whether the state has dropped files since the last checkpoint, which only that one keeps in use.
     is_outdated: bool,
     pub was_opened: bool,
@@ -117,14 +127,14 @@ impl Checkpoints {
             None if exists => File::Unwanted(Moment::default()),
             None => File::Absent,
         };
-        let sealed = (opened.and_then(Executor::lineage), 0);
         Checkpoints {
             interval,
             sizes,
             reserve,
             file,
             next: None,
-            sealed,
+            sealed_lineage: opened.and_then(Executor::lineage),
+            sealed_busy_time: 0,
             is_outdated: false,
             was_opened: opened.is_some(),
         }
@@ -137,15 +147,17 @@ impl Checkpoints {
     /// Returns whether the state should be sealed for the sake of a checkpoint.
     #[inline]
     pub(super) fn is_due(&self, state: &Executor, situation: &Situation<'_, impl ConsensusView>) -> bool {
-        let (lineage, busy) = self.sealed;
-        state.has_spilled()
-            && !situation.is_halted
-            && self.next.is_none()
-            && (self.is_outdated || state.lineage() != lineage || situation.busy - busy >= self.interval)
+        if !state.has_spilled() || situation.is_halted || self.next.is_some() {
+            return false;
+        }
+        self.is_outdated
+            || state.lineage() != self.sealed_lineage
+            || situation.busy_time - self.sealed_busy_time >= self.interval
     }
 
     pub(super) fn on_sealed(&mut self, state: &Executor, situation: &Situation<'_, impl ConsensusView>) {
-        self.sealed = (state.lineage(), situation.busy);
+        self.sealed_lineage = state.lineage();
+        self.sealed_busy_time = situation.busy_time;
         self.next = Some(Box::new(state.share()));
     }
 
@@ -155,14 +167,24 @@ impl Checkpoints {
         if level.is_none() && !planted!("checkpoint-on-later-base") {
             self.next = None;
         }
-        self.next.iter_mut().for_each(|next| next.replace_layers(table, retired));
-        self.is_outdated |= level != Some(0);
+        if let Some(next) = &mut self.next {
+            next.replace_layers(table, retired);
+        }
+        // Level 0 replaces only memory. Any other table replaces files, which the stored checkpoint keeps in use.
+        if level != Some(0) {
+            self.is_outdated = true;
+        }
     }
 
-    /// Handles the end of a job. `written` is `None` if it has failed.
+    /// Handles the end of a job. `written` is `None` if it has failed, and `Some(None)` if it has left no file.
     pub fn on_changed(&mut self, now: Moment, written: Option<Option<Checkpoint>>, out: &mut Outbox) {
-        let file = written.map_or(File::Unwanted(now.plus(RETRY)), |it| it.map_or(File::Absent, File::Stored));
-        if let File::Changing(Some(replaced)) = std::mem::replace(&mut self.file, file) {
+        let file = match written {
+            Some(Some(checkpoint)) => File::Stored(checkpoint),
+            Some(None) => File::Absent,
+            None => File::Unwanted(now.plus(RETRY)),
+        };
+        let before = std::mem::replace(&mut self.file, file);
+        if let File::Changing(Some(replaced)) = before {
             out.start_job(Job::Discard(Box::new(replaced)));
         }
     }
@@ -180,6 +202,7 @@ impl Checkpoints {
         }
     }
 
+    /// Starts a job that removes a checkpoint which must go, or else one that writes the next checkpoint.
     fn update(
         &mut self,
         now: Moment,
@@ -189,11 +212,11 @@ impl Checkpoints {
     ) {
         let Situation { consensus, is_disk_tight, is_halted, .. } = *situation;
         let is_valid = |lineage: Option<u64>| lineage == state.lineage() && !is_halted;
-        if self.next.take_if(|next| !is_valid(next.lineage())).is_some() || is_halted {
+        let has_dropped_next = self.next.take_if(|next| !is_valid(next.lineage())).is_some();
+        if has_dropped_next || is_halted {
             self.is_outdated = true;
         }
-        let is_ready =
-            |next: &mut Box<Executor>| next.applied() <= consensus.durable_height() && next.compaction(0).is_none();
+
         let must_go = match &self.file {
             File::Changing(_) => return,
             File::Absent => false,
@@ -201,15 +224,28 @@ impl Checkpoints {
             File::Stored(stored) => !is_valid(stored.lineage) || (is_disk_tight && self.is_outdated),
             File::Unwanted(at) => now >= *at,
         };
-        let write = if must_go { None } else { self.next.take_if(is_ready) }.and_then(|state| {
-            let block = consensus.chain().at(state.applied())?;
-            Some(Box::new(CheckpointWrite { block, state, sizes: self.sizes, reserve: self.reserve }))
-        });
-        if must_go || write.is_some() {
-            self.is_outdated &= must_go;
-            let before = std::mem::replace(&mut self.file, File::Absent);
-            self.file = File::Changing(if let File::Stored(stored) = before { Some(stored) } else { None });
-            out.start_job(Job::UpdateCheckpoint(write));
+        if must_go {
+            self.start_job(None, out);
+            return;
         }
+
+        // The log must have the state's last block on the disk, and the sealed trees must have become runs.
+        let is_ready =
+            |next: &mut Box<Executor>| next.applied() <= consensus.durable_height() && next.compaction(0).is_none();
+        let Some(next) = self.next.take_if(is_ready) else { return };
+        let Some(block) = consensus.chain().at(next.applied()) else { return };
+        self.is_outdated = false;
+        let write = CheckpointWrite { block, state: next, sizes: self.sizes, reserve: self.reserve };
+        self.start_job(Some(Box::new(write)), out);
+    }
+
+    /// Starts the job that replaces the file, or that removes it if there is no `write`.
+    fn start_job(&mut self, write: Option<Box<CheckpointWrite>>, out: &mut Outbox) {
+        let stored = match std::mem::replace(&mut self.file, File::Absent) {
+            File::Stored(stored) => Some(stored),
+            File::Absent | File::Changing(_) | File::Unwanted(_) => None,
+        };
+        self.file = File::Changing(stored);
+        out.start_job(Job::UpdateCheckpoint(write));
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct Situation<'a, C> {
     pub is_disk_tight: bool,
     pub is_halted: bool,
     /// The microseconds for which this process has executed blocks.
-    pub busy: u64,
+    pub busy_time: u64,
 }
 
 /// The spill component.
@@ -58,8 +58,9 @@ pub(crate) struct Spill {
     levels: [Level; COMPACTION_LEVELS],
     /// The new tables that wait for the executor to return from a task, each with the level that has written it.
     finished: Vec<(Option<usize>, Replacement)>,
-    /// The packs to remove, and from when.
-    unused: (Vec<u64>, Moment),
+    /// The packs to remove, and the earliest time for that.
+    unused_packs: Vec<u64>,
+    remove_at: Moment,
     pub checkpoints: Checkpoints,
 }
 
@@ -76,8 +77,16 @@ impl Spill {
         // A checkpoint that was opened in vain has released its files, which are among those found at the start.
         volume.take_news();
         packs.retain(|pack| !volume.is_in_use(FileId::Pack(*pack)));
-        let (levels, unused) = ([Level::Idle; COMPACTION_LEVELS], (packs, Moment::default()));
-        Spill { volume, options, instance_bytes: 0, levels, finished: Vec::new(), unused, checkpoints }
+        Spill {
+            volume,
+            options,
+            instance_bytes: 0,
+            levels: [Level::Idle; COMPACTION_LEVELS],
+            finished: Vec::new(),
+            unused_packs: packs,
+            remove_at: Moment::default(),
+            checkpoints,
+        }
     }
 
     pub fn volume(&self) -> &Volume {
@@ -105,15 +114,20 @@ impl Spill {
     }
 
     pub fn deadline(&self) -> Moment {
-        let pauses = self.levels.iter().filter_map(|it| if let Level::PausedUntil(at) = it { Some(*at) } else { None });
-        let removal = if self.unused.0.is_empty() { NEVER } else { self.unused.1 };
-        pauses.fold(removal.min(self.checkpoints.deadline()), Moment::min)
+        let removal = if self.unused_packs.is_empty() { NEVER } else { self.remove_at };
+        let mut deadline = removal.min(self.checkpoints.deadline());
+        for level in &self.levels {
+            if let Level::PausedUntil(until) = *level {
+                deadline = deadline.min(until);
+            }
+        }
+        deadline
     }
 
     /// Continues a compaction, unless the state has lost its inputs. `executor` is `None` while a task has it.
     pub fn on_compacted(&mut self, level: usize, compacted: Compacted, executor: Option<&Executor>, out: &mut Outbox) {
         match compacted {
-            Compacted::Partly(rest) if executor.is_none_or(|it| it.awaits(&rest)) => {
+            Compacted::Partly(rest) if executor.is_none_or(|executor| executor.awaits(&rest)) => {
                 out.start_job(Job::Compact(level, rest));
             }
             Compacted::Partly(rest) => {
@@ -133,14 +147,18 @@ impl Spill {
         self.finished.extend(bases.into_iter().map(|base| (None, base)));
     }
 
+    /// Schedules the removal of the packs among `files`, which no copy of the state uses any more.
     pub fn on_released(&mut self, files: &[FileId]) {
-        let packs = files.iter().filter_map(|file| if let FileId::Pack(pack) = file { Some(pack) } else { None });
-        self.unused.0.extend(packs);
+        for file in files {
+            if let FileId::Pack(pack) = *file {
+                self.unused_packs.push(pack);
+            }
+        }
     }
 
     pub fn on_removal_failed(&mut self, now: Moment, packs: Vec<u64>) {
-        self.unused.0.extend(packs);
-        self.unused.1 = now.plus(RETRY);
+        self.unused_packs.extend(packs);
+        self.remove_at = now.plus(RETRY);
     }
 
     /// Changes the layers of the state and starts the jobs that are due. Returns whether the layers have changed.
@@ -151,24 +169,27 @@ impl Spill {
         situation: &Situation<'_, impl ConsensusView>,
         out: &mut Outbox,
     ) -> bool {
-        if !self.unused.0.is_empty() && now >= self.unused.1 {
-            out.start_job(Job::RemovePacks(std::mem::take(&mut self.unused.0)));
+        if !self.unused_packs.is_empty() && now >= self.remove_at {
+            out.start_job(Job::RemovePacks(std::mem::take(&mut self.unused_packs)));
         }
         if executor.instance_memory_bytes() != self.instance_bytes {
             self.instance_bytes = executor.instance_memory_bytes();
             self.options = self.options.beside(self.instance_bytes);
             self.volume.resize_cache(self.options.sizes.cache);
         }
+
         let has_new_tables = self.take_tables(executor, out);
-        for level in self.levels.iter_mut().filter(|it| matches!(it, Level::PausedUntil(at) if now >= *at)) {
-            *level = Level::Idle;
+        for level in &mut self.levels {
+            if matches!(*level, Level::PausedUntil(until) if now >= until) {
+                *level = Level::Idle;
+            }
         }
         self.checkpoints.poll(now, executor, situation, out);
 
         let is_full = executor.recent_bytes() > self.options.seal_bytes(executor);
-        let seals = (is_full || self.checkpoints.is_due(executor, situation))
-            && self.levels[0] == Level::Idle
-            && executor.compaction(0).is_none();
+        let wants_seal = is_full || self.checkpoints.is_due(executor, situation);
+        // The writes of the previous seal must have become a run first.
+        let seals = wants_seal && self.levels[0] == Level::Idle && executor.compaction(0).is_none();
         if seals {
             executor.seal(&self.volume);
             self.checkpoints.on_sealed(executor, situation);
@@ -176,11 +197,13 @@ impl Spill {
         }
         if executor.has_spilled() {
             // A merge needs space for its inputs twice, so it waits while the disk is tight.
-            self.start_compactions(executor, if situation.is_disk_tight { 1 } else { COMPACTION_LEVELS }, out);
+            let level_count = if situation.is_disk_tight { 1 } else { COMPACTION_LEVELS };
+            self.start_compactions(executor, level_count, out);
         }
         has_new_tables || seals
     }
 
+    /// Puts the finished tables into the state in place of their inputs. Returns whether there were any.
     fn take_tables(&mut self, executor: &mut Executor, out: &mut Outbox) -> bool {
         if self.finished.is_empty() {
             return false;
@@ -189,15 +212,20 @@ impl Spill {
         for (level, table) in self.finished.drain(..) {
             executor.replace_layers(&table, &mut retired);
             self.checkpoints.on_table(level, &table, &mut retired);
-            level.into_iter().for_each(|level| self.levels[level] = Level::Idle);
+            if let Some(level) = level {
+                self.levels[level] = Level::Idle;
+            }
         }
         out.start_job(Job::Discard(Box::new(retired)));
         true
     }
 
-    fn start_compactions(&mut self, executor: &Executor, levels: usize, out: &mut Outbox) {
-        for (number, level) in self.levels[..levels].iter_mut().enumerate().filter(|(_, it)| **it == Level::Idle) {
-            if let Some(compaction) = executor.compaction(number) {
+    /// Starts the compactions that are due in the lowest `level_count` levels.
+    fn start_compactions(&mut self, executor: &Executor, level_count: usize, out: &mut Outbox) {
+        for (number, level) in self.levels[..level_count].iter_mut().enumerate() {
+            if *level == Level::Idle
+                && let Some(compaction) = executor.compaction(number)
+            {
                 *level = Level::Running;
                 out.start_job(Job::Compact(number, compaction));
             }

@@ -29,7 +29,7 @@ use crate::rollback::{BootReport, LostBlocks, Rollback, RollbackDetector};
 use crate::ticker::Ticker;
 use pacer::Pacer;
 use step::HeldMessages;
-use throttle::{OwnPace, Throttle};
+use throttle::{LeaderTimes, Throttle};
 
 /// The state that only the crash model has.
 pub(crate) struct Crash {
@@ -45,8 +45,10 @@ pub(crate) struct Crash {
     held: HeldMessages,
     /// The last committed height that this replica has announced as the leader, if it announces commits.
     announced: Option<Height>,
-    /// The view that this replica last led, and the last block of its log that may raise the feature level.
-    last_raise: (View, Height),
+    /// The view that this replica last led.
+    led_view: View,
+    /// The last block of its log that may raise the feature level.
+    last_raise: Height,
 }
 
 impl Crash {
@@ -57,20 +59,20 @@ impl Crash {
         window: u64,
         announces_commits: bool,
     ) -> Self {
-        let announced = announces_commits.then_some(consensus.chain().head().height);
-        let (ticker, pacer, held) = (Ticker::default(), Pacer::new(window), HeldMessages::default());
+        let announced = if announces_commits { Some(consensus.chain().head().height) } else { None };
         Crash {
             consensus,
             requests,
             rollback,
-            ticker,
-            pacer,
+            ticker: Ticker::default(),
+            pacer: Pacer::new(window),
             throttle: Throttle::default(),
             lost_blocks: LostBlocks::default(),
             origin_due: None,
-            held,
+            held: HeldMessages::default(),
             announced,
-            last_raise: Default::default(),
+            led_view: View::default(),
+            last_raise: Height::ZERO,
         }
     }
 
@@ -81,9 +83,9 @@ impl Crash {
     }
 
     /// Limits proposals to what the other voters can execute, given their reports.
-    pub fn follow_pace(&mut self, now: Moment, health: &Health) {
+    pub fn update_throttle(&mut self, now: Moment, health: &Health) {
         let block_time = health.report().block_time.unwrap_or(0);
-        let own = OwnPace { block_time, round_trip: self.pacer.timing.distance };
+        let own = LeaderTimes { block_time, round_trip: self.pacer.timing.distance };
         self.throttle.update(now, self.consensus.chain().head().height, health.peers(), own);
     }
 
@@ -99,8 +101,8 @@ impl Crash {
 
     /// The time of the earliest timer.
     pub fn deadline(&self, cx: &Context<'_, impl Disk>) -> Moment {
-        let block = self.idle_tick_at(cx).unwrap_or(NEVER).min(self.pacer.deadline());
-        self.consensus.deadline().min(self.requests.deadline()).min(self.rollback.deadline()).min(block)
+        let next_proposal = self.idle_tick_at(cx).unwrap_or(NEVER).min(self.pacer.deadline());
+        self.consensus.deadline().min(self.requests.deadline()).min(self.rollback.deadline()).min(next_proposal)
     }
 
     /// Notes that a peer has sent a message. Returns false if its data was rolled back, or its chain is not the
@@ -120,11 +122,14 @@ impl Crash {
         message: PeerMessage,
         cx: &mut Context<'_, impl Disk>,
     ) {
+        if !self.hears(now, from) {
+            return;
+        }
         match message {
-            _ if !self.hears(now, from) => {}
             PeerMessage::Consensus(message) if self.is_of_another_chain(from, epoch, &message) => {}
             PeerMessage::Consensus(message) => {
-                if let Some(reject) = self.step(now, Input::Receive { from, epoch, message }, cx).rejected {
+                let stepped = self.step(now, Input::Receive { from, epoch, message }, cx);
+                if let Some(reject) = stepped.rejected {
                     cx.outbox.report_rejected(from, reject);
                 }
             }
@@ -185,9 +190,13 @@ impl Crash {
     ) -> Result<(), Rollback> {
         let (admitted, distrusted) = self.rollback.admit(now, replica, report, &self.consensus);
         self.discard_votes(now, distrusted, cx);
-        admitted.inspect(|()| self.requests.expect_election())
+        if admitted.is_ok() {
+            self.requests.expect_election();
+        }
+        admitted
     }
 
+    /// Runs the due work of the copy check, the lost blocks and the rollback detector.
     pub fn poll_rollback(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
         self.poll_copy_check(now, cx);
         self.lost_blocks.poll(now, self.rollback.doubt(), cx.outbox);

@@ -29,10 +29,11 @@ pub(super) struct Pacer {
     leads: Option<View>,
     /// The heights and the sizes of this leader's uncommitted blocks, and the sum of the sizes.
     in_flight: VecDeque<(Height, usize)>,
-    bytes: usize,
+    in_flight_bytes: usize,
     proposed_at: Moment,
     /// The bytes committed in the previous and in the current period, and the start of the latter.
-    committed: [usize; 2],
+    previous_period_bytes: usize,
+    current_period_bytes: usize,
     period_start: Moment,
     /// The end of the pause for which a block is waiting.
     wake_at: Option<Moment>,
@@ -55,30 +56,42 @@ impl Pacer {
             *self = Pacer { timing: self.timing, leads, ..Pacer::new(self.near_window) };
         }
         if now.since(self.period_start) >= PERIOD + 2 * self.timing.distance {
-            (self.committed, self.period_start) = ([self.committed[1], 0], now);
+            self.previous_period_bytes = self.current_period_bytes;
+            self.current_period_bytes = 0;
+            self.period_start = now;
         }
         while let Some((_, bytes)) = self.in_flight.pop_front_if(|(height, _)| *height <= committed) {
-            self.bytes -= bytes;
-            self.committed[1] += bytes;
+            self.in_flight_bytes -= bytes;
+            self.current_period_bytes += bytes;
         }
     }
 
     /// Returns whether a block may be proposed now. If only time has to pass, this sets the deadline.
     pub fn admits(&mut self, now: Moment) -> bool {
-        let limit = if self.timing.is_congested { self.committed[0].max(self.committed[1]) } else { usize::MAX };
-        if self.bytes >= limit.clamp(FLIGHT_BYTES_MIN, FLIGHT_BYTES_MAX) {
+        let bytes_max = if self.timing.is_congested {
+            let recently_committed = self.previous_period_bytes.max(self.current_period_bytes);
+            recently_committed.clamp(FLIGHT_BYTES_MIN, FLIGHT_BYTES_MAX)
+        } else {
+            FLIGHT_BYTES_MAX
+        };
+        if self.in_flight_bytes >= bytes_max {
             return false;
         }
-        if self.timing.distance == 0 {
+
+        let is_quorum_near = self.timing.distance == 0;
+        if is_quorum_near {
             return (self.in_flight.len() as u64) < self.near_window;
         }
-        let due = self.proposed_at.plus(self.timing.pause());
-        self.wake_at = (now < due && !self.in_flight.is_empty()).then_some(due);
-        self.wake_at.is_none()
+
+        let pause_end = self.proposed_at.plus(self.timing.pause());
+        let must_wait = now < pause_end && !self.in_flight.is_empty();
+        self.wake_at = if must_wait { Some(pause_end) } else { None };
+        !must_wait
     }
 
     pub fn on_proposed(&mut self, now: Moment, height: Height, bytes: usize) {
         self.in_flight.push_back((height, bytes));
-        (self.bytes, self.proposed_at) = (self.bytes + bytes, now);
+        self.in_flight_bytes += bytes;
+        self.proposed_at = now;
     }
 }

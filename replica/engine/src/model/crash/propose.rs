@@ -22,24 +22,27 @@ impl Crash {
     /// Proposes the queued commands as far as the replication window and the disks allow. It also proposes a block if
     /// a timer or the space component needs one.
     pub(super) fn propose(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
-        let (committed, head) = (self.consensus.committed().height, self.consensus.chain().head().height);
-        let leads = self.consensus.is_leader().then(|| self.consensus.view());
+        let committed = self.consensus.committed().height;
+        let head = self.consensus.chain().head().height;
+        let leads = if self.consensus.is_leader() { Some(self.consensus.view()) } else { None };
         self.ticker.observe(now, leads, committed, head, cx.space.held_since().is_some());
         self.pacer.observe(now, leads, committed);
         if !self.consensus.is_leader() {
             return cx.space.on_not_leader();
         }
-        if self.last_raise.0 != self.consensus.view() {
-            self.last_raise = (self.consensus.view(), head);
+
+        if self.led_view != self.consensus.view() {
+            // Any block that a new leader has inherited may raise the feature level.
+            self.led_view = self.consensus.view();
+            self.last_raise = head;
         }
         if cx.snapshots.take_due(cx.execution.summary()) {
             self.requests.queue_snapshot_command();
         }
-        while (self.requests.has_queued_commands() || self.is_tick_due(now, cx) || cx.space.has_news())
-            && self.may_propose(cx)
-            && !self.awaits_level(cx)
-            && self.pacer.admits(now)
-        {
+
+        // The pacer is asked last, because it sets a timer for a block that only has to wait.
+        while self.wants_block(now, cx) && self.may_propose(cx) && !self.awaits_level(cx) && self.pacer.admits(now) {
+            // Answer or replace the queued commands that the disks or the feature level do not allow.
             let plan = self.plan(now, cx);
             if let Admission::Refuse(refusals) = plan.admission {
                 let machine = &*cx.snapshots.spec().machine;
@@ -51,27 +54,38 @@ impl Crash {
                 let screen = |command: &Bytes| if has_lane(command) { Screened::Decline } else { Screened::Admit };
                 self.requests.screen_queued(screen, cx.outbox);
             }
+
             let takes_queued = plan.admission != Admission::Hold && self.requests.has_queued_commands();
-            if !(takes_queued || plan.snapshot || plan.capacity.is_some() || self.is_tick_due(now, cx)) {
+            let has_content = takes_queued || plan.snapshot || plan.capacity.is_some() || self.is_tick_due(now, cx);
+            if !has_content {
                 return;
             }
+
             let own = self.leader_commands(now, &plan, level, cx);
             let keeps_callers = level >= FeatureLevel::CLOCKS || !cx.snapshots.spec().machine.runs_code();
             let (body, proposal) = self.requests.next_proposal(own, takes_queued, keeps_callers);
             let body_bytes = body.len();
             let Reading { time: wall, is_confirmed, .. } = cx.clock.read(now);
-            let block = self
-                .step(now, Input::Propose { body, wall, is_confirmed }, cx)
-                .proposed
-                .expect("consensus can propose");
+            let stepped = self.step(now, Input::Propose { body, wall, is_confirmed }, cx);
+            let block = stepped.proposed.expect("consensus can propose");
+
             if level > cx.execution.summary().level {
-                self.last_raise.1 = block.height;
+                self.last_raise = block.height;
             }
             self.pacer.on_proposed(now, block.height, body_bytes);
-            self.announced = self.announced.map(|announced| announced.max(committed));
+            if let Some(announced) = &mut self.announced {
+                // The block carries the commit pointer to the followers.
+                *announced = (*announced).max(committed);
+            }
             cx.space.on_proposed(now, block.height, body_bytes, &plan);
             self.requests.on_proposed(proposal, block, cx.outbox);
         }
+    }
+
+    /// Returns whether a queued command, a timer or the space component may need a block.
+    #[inline]
+    fn wants_block(&self, now: Moment, cx: &Context<'_, impl Disk>) -> bool {
+        self.requests.has_queued_commands() || self.is_tick_due(now, cx) || cx.space.has_news()
     }
 
     /// Proposes a block that asks for a snapshot, and leaves the queued commands waiting. A halted leader could not
@@ -88,16 +102,20 @@ impl Crash {
     pub(super) fn announce_commit(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
         let Some(announced) = &mut self.announced else { return };
         let committed = self.consensus.committed().height;
+        if committed <= *announced || !self.consensus.is_leader() {
+            return;
+        }
+        let is_all_committed = committed == self.consensus.chain().head().height;
         // The blocks in flight to a distant quorum may not commit for a long time.
-        let is_last = committed == self.consensus.chain().head().height
-            || (self.pacer.timing.distance > 0 && self.pacer.deadline() == NEVER);
-        if committed > *announced && is_last && self.consensus.is_leader() {
+        let is_distant_and_idle = self.pacer.timing.distance > 0 && self.pacer.deadline() == NEVER;
+        if is_all_committed || is_distant_and_idle {
             *announced = committed;
             let read = self.requests.start_empty_read();
             self.step(now, Input::Read(read), cx);
         }
     }
 
+    /// Asks the space component which commands the next block may and must have.
     fn plan(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) -> Plan {
         let state = cx.execution.summary();
         let supports_quotas = || cx.features.allows(FeatureLevel::QUOTAS, state.level, &self.consensus);
@@ -112,13 +130,20 @@ impl Crash {
         self.idle_tick_at(cx).is_some_and(|at| now >= at)
     }
 
+    /// Returns whether consensus and the execution here and on the followers allow another block.
     fn may_propose(&self, cx: &Context<'_, impl Disk>) -> bool {
         // A halted replica cannot answer commands. If it proposed them, every retry would add another copy to the log.
-        self.consensus.can_propose()
-            && !cx.divergence.is_halted()
-            && self.throttle.admits(self.consensus.chain().head().height)
-            && (cx.execution.runs_inline()
-                || self.consensus.committed().height.above(cx.execution.applied()) < BACKLOG_MAX)
+        if !self.consensus.can_propose() || cx.divergence.is_halted() {
+            return false;
+        }
+        if !self.throttle.admits(self.consensus.chain().head().height) {
+            return false;
+        }
+        if cx.execution.runs_inline() {
+            return true;
+        }
+        let backlog = self.consensus.committed().height.above(cx.execution.applied());
+        backlog < BACKLOG_MAX
     }
 
     /// Returns the feature level that the next block should have.
@@ -135,17 +160,23 @@ impl Crash {
         if plan.capacity.is_some() {
             level = level.max(FeatureLevel::QUOTAS);
         }
+
         // The wish for level 6 may hide one for level 5, which members of the previous release can have.
         let highest = if plan.needs_level_6 { FeatureLevel::DEADLINES } else { state.wanted_level };
-        let wanted = [highest, state.wanted_level.min(FeatureLevel::CLOCKS)];
-        wanted.into_iter().find(|wanted| allows(*wanted)).map_or(level, |wanted| level.max(wanted))
+        for wanted in [highest, state.wanted_level.min(FeatureLevel::CLOCKS)] {
+            if allows(wanted) {
+                return level.max(wanted);
+            }
+        }
+        level
     }
 
     /// Returns whether commands with callers must wait. Below feature level 5 the leader leaves callers out, so it
     /// must be sure that no block which it has yet to apply raises the level.
     fn awaits_level(&self, cx: &Context<'_, impl Disk>) -> bool {
         let state = cx.execution.summary();
-        state.level < FeatureLevel::CLOCKS && state.applied < self.last_raise.1 && self.requests.has_queued_callers()
+        let may_rise_unseen = state.level < FeatureLevel::CLOCKS && state.applied < self.last_raise;
+        may_rise_unseen && self.requests.has_queued_callers()
     }
 
     /// Returns the encoded commands that start the next block: a tick, the feature level if it is a new one, and
@@ -184,6 +215,10 @@ impl Crash {
         let summary = cx.execution.summary();
         let next_timer = summary.next_timer?;
         let is_idle = summary.applied == self.consensus.chain().head().height && self.may_propose(cx);
-        self.ticker.idle_tick_at(next_timer).filter(|_| is_idle && !planted!("no-idle-ticks"))
+        let tick_at = self.ticker.idle_tick_at(next_timer)?;
+        if !is_idle || planted!("no-idle-ticks") {
+            return None;
+        }
+        Some(tick_at)
     }
 }

@@ -55,7 +55,8 @@ impl Crash {
             }
         }
         // Until the log has all that the check has brought, a restart must repeat it.
-        if self.origin_due.take_if(|record| *record <= cx.log.durable()).is_some() {
+        if self.origin_due.is_some_and(|record| record <= cx.log.durable()) {
+            self.origin_due = None;
             cx.outbox.start_job(Job::RecordOrigin);
         }
     }
@@ -84,8 +85,13 @@ impl Crash {
             Record::Block(block) => Some(block.height()),
             Record::Base(_) | Record::HardState(_) => None,
         });
-        let is_installed = || records.iter().any(|(_, record)| matches!(record, Record::Base(_)));
-        if let Some(lowest) = lowest.filter(|lowest| *lowest <= old_head.height && !is_installed()) {
+        let Some(lowest) = lowest else { return };
+        if lowest > old_head.height {
+            return;
+        }
+        // The engine has called `check_dropped` for the blocks that an installed snapshot replaces.
+        let is_installed = records.iter().any(|(_, record)| matches!(record, Record::Base(_)));
+        if !is_installed {
             self.lost_blocks.on_replacing(now, lowest..=old_head.height, self.rollback.doubt(), log);
         }
     }

@@ -89,7 +89,8 @@ impl Crash {
     fn release(&mut self, durable: RecordSeq, cx: &mut Context<'_, impl Disk>) {
         let mut released = self.held.release(durable).into_iter();
         while let Some(envelope) = released.next() {
-            if !released.as_slice().iter().any(|later| supersedes(later, &envelope)) {
+            let is_redundant = released.as_slice().iter().any(|later| supersedes(later, &envelope));
+            if !is_redundant {
                 cx.outbox.send_envelope(envelope);
             }
         }

@@ -22,7 +22,7 @@ const HOLD_MAX: u64 = 1_000_000;
 
 /// The leader's own figures, in microseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct OwnPace {
+pub(super) struct LeaderTimes {
     pub block_time: u64,
     /// The round trip to a quorum.
     pub round_trip: u64,
@@ -39,15 +39,24 @@ pub(super) struct Throttle {
 
 impl Throttle {
     /// Updates the limit from the reports of the other voters.
-    pub fn update(&mut self, now: Moment, head: Height, peers: &BTreeMap<Slot, Option<HealthReport>>, own: OwnPace) {
+    pub fn update(
+        &mut self,
+        now: Moment,
+        head: Height,
+        peers: &BTreeMap<Slot, Option<HealthReport>>,
+        own: LeaderTimes,
+    ) {
         if head != self.head {
             self.head = head;
             self.head_since = now;
         }
-        self.limit = quickest_follower(peers, own).map(|(limit, block_time)| {
-            let is_overdue = now.since(self.head_since) >= HOLD_MAX.max(block_time.saturating_mul(2));
-            if is_overdue { limit.max(head.next()) } else { limit }
-        });
+        let Some((limit, block_time)) = quickest_follower(peers, own) else {
+            self.limit = None;
+            return;
+        };
+        let hold_max = HOLD_MAX.max(block_time.saturating_mul(2));
+        let is_overdue = now.since(self.head_since) >= hold_max;
+        self.limit = Some(if is_overdue { limit.max(head.next()) } else { limit });
     }
 
     /// Returns whether the leader may propose a block above `head`.
@@ -58,7 +67,7 @@ impl Throttle {
 }
 
 /// Returns the limit that the quickest follower sets, and the time that it needs for a block.
-fn quickest_follower(peers: &BTreeMap<Slot, Option<HealthReport>>, own: OwnPace) -> Option<(Height, u64)> {
+fn quickest_follower(peers: &BTreeMap<Slot, Option<HealthReport>>, own: LeaderTimes) -> Option<(Height, u64)> {
     let mut limits = Vec::new();
     for report in peers.values() {
         // A voter of an earlier release may be quick.
@@ -69,9 +78,12 @@ fn quickest_follower(peers: &BTreeMap<Slot, Option<HealthReport>>, own: OwnPace)
         // One more block is running. Where blocks are slow everywhere, a spare one bridges the time until the next
         // report.
         let keeps_up = block_time <= own.block_time.saturating_add(own.block_time / 2);
-        let blocks = waiting + 1 + u64::from(keeps_up);
-        limits.push((Height::new(report.applied.get().saturating_add(blocks)), block_time));
+        let spare = if keeps_up { 1 } else { 0 };
+        let blocks = waiting + 1 + spare;
+        let limit = Height::new(report.applied.get().saturating_add(blocks));
+        limits.push((limit, block_time));
     }
+    // One slow voter must not slow the service.
     if limits.len() < 2 {
         return None;
     }
@@ -90,7 +102,7 @@ mod tests {
         let peers = (1..).map(Slot::new).zip(reports.iter().copied()).collect();
         let mut throttle = Throttle::default();
         for now in [0, seconds * 1_000_000] {
-            throttle.update(Moment::from_micros(now), Height::new(head), &peers, OwnPace::default());
+            throttle.update(Moment::from_micros(now), Height::new(head), &peers, LeaderTimes::default());
         }
         throttle
     }
@@ -104,7 +116,7 @@ mod tests {
     #[test]
     fn followers_that_keep_up_with_slow_blocks_always_have_one_waiting() {
         let peers = [1, 2].map(|slot| (Slot::new(slot), follower(10, Some(3_000_000)))).into();
-        let limit = |block_time| quickest_follower(&peers, OwnPace { block_time, round_trip: 0 });
+        let limit = |block_time| quickest_follower(&peers, LeaderTimes { block_time, round_trip: 0 });
         assert_eq!([1_000_000, 2_500_000].map(|time| limit(time).map(|(limit, _)| limit.get())), [Some(11), Some(12)]);
     }
 
