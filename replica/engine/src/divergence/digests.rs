@@ -2,6 +2,14 @@
 //!
 //! Each digest covers all earlier ones. Once two executions differ, they differ at every later height, so a binary
 //! search finds the first difference.
+//!
+//! ```text
+//! height   3  4  5  6  7  8
+//! local    a  b  c  d  e
+//! peer        b  c  X  Y  Z
+//! ```
+//!
+//! These windows share the heights 4 to 7. They differ at the newest of those, so the search runs and finds block 6.
 
 use std::collections::VecDeque;
 
@@ -77,7 +85,8 @@ impl Digests {
     /// The highest height that both windows contain.
     pub fn newest_common(&self, other: &Digests) -> Option<Height> {
         let height = self.last().min(other.last());
-        (self.get(height).is_some() && other.get(height).is_some()).then_some(height)
+        let is_in_both = self.get(height).is_some() && other.get(height).is_some();
+        if is_in_both { Some(height) } else { None }
     }
 
     /// The lowest height that both windows contain and at which they differ.
@@ -88,7 +97,9 @@ impl Digests {
         if !differ(newest) {
             return None;
         }
-        let (mut low, mut high) = (oldest, newest);
+        // The windows differ at `high`, and at no common height below `low`.
+        let mut low = oldest;
+        let mut high = newest;
         while low < high {
             let middle = low + (high - low) / 2;
             if differ(middle) { high = middle } else { low = middle + 1 }

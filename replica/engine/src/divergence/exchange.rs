@@ -104,7 +104,9 @@ impl Exchange {
     /// Starts a new local execution. Refutations were relative to the old one and no longer hold.
     pub fn restart_local(&mut self, height: Height, digest: Digest) {
         self.local = Digests::starting_at(height, digest);
-        self.peers.values_mut().for_each(|peer| peer.refuted = false);
+        for peer in self.peers.values_mut() {
+            peer.refuted = false;
+        }
     }
 
     /// Marks the peers that differ at or below `confirmed`, the height up to which a quorum has confirmed the local
@@ -159,9 +161,12 @@ impl Exchange {
     ) -> bool {
         let digests = &digests[..digests.len().min(DIGESTS_MAX)];
         let peer = self.peers.entry(from).or_default();
-        if generation < peer.generation || first.get().checked_add(digests.len() as u64 + 1).is_none() {
+        let is_outdated = generation < peer.generation;
+        let overflows = first.get().checked_add(digests.len() as u64 + 1).is_none();
+        if is_outdated || overflows {
             return false;
         }
+
         if generation > peer.generation {
             *peer = Peer { generation, ..Peer::default() };
         }
@@ -175,10 +180,13 @@ impl Exchange {
     /// Sends digests and acknowledgements if they are due. Without `is_comparable`, the messages say that this replica
     /// has no state.
     pub fn send(&mut self, now: Moment, is_comparable: bool, consensus: &impl ConsensusView, out: &mut Outbox) {
-        if now < self.send_at && self.local.last().above(self.sent_height) < SEND_THRESHOLD {
+        let is_due = now >= self.send_at || self.local.last().above(self.sent_height) >= SEND_THRESHOLD;
+        if !is_due {
             return;
         }
-        (self.send_at, self.sent_height) = (now.plus(self.interval), self.local.last());
+        self.send_at = now.plus(self.interval);
+        self.sent_height = self.local.last();
+
         let members = consensus.peers();
         self.peers.retain(|slot, _| members.contains(slot));
         for to in members {
@@ -194,18 +202,21 @@ impl Exchange {
         let peer = self.peers.entry(to).or_default();
         let (acked_generation, acked_height) = peer.acknowledged;
         let is_behind = acked_generation != self.generation || acked_height < self.local.last();
-        if !(is_new || peer.needs_ack || (is_comparable && is_behind)) {
+        let needs_message = is_new || peer.needs_ack || (is_comparable && is_behind);
+        if !needs_message {
             return None;
         }
         peer.needs_ack = false;
 
         let before_local = self.local.first().prev();
+        // An acknowledgement of another generation says nothing about the current digests, so all of them are sent.
         let after =
             if acked_generation == self.generation { acked_height.min(self.local.last()) } else { before_local };
         let (first, digests) =
             if is_comparable { self.local.above(after, DIGESTS_MAX) } else { (Height::ZERO, Vec::new()) };
         // Digests below the local range cannot be compared, so they are acknowledged without having been received.
-        let ack = (peer.generation, if peer.digests.is_empty() { before_local } else { peer.digests.last() });
-        Some(PeerMessage::Digests { generation: self.generation, first, digests, acknowledged: ack })
+        let received = if peer.digests.is_empty() { before_local } else { peer.digests.last() };
+        let acknowledged = (peer.generation, received);
+        Some(PeerMessage::Digests { generation: self.generation, first, digests, acknowledged })
     }
 }

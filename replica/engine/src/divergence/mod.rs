@@ -53,7 +53,7 @@ use lockstep_types::{Digest, Height, Slot, planted};
 use crate::consensus::ConsensusView;
 use crate::jobs::Job;
 use crate::message::PeerMessage;
-use crate::output::Outbox;
+use crate::output::{NEVER, Outbox};
 use crate::snapshot_files::manifest::Manifest;
 use crate::snapshots::{Snapshots, StateHealth, SuspectRange};
 
@@ -143,29 +143,41 @@ impl Divergence {
     /// The highest block that may be applied. `None` means no limit.
     #[inline]
     pub fn apply_limit(&self) -> Option<Height> {
-        Some(match self.halt.as_ref()? {
-            halt if halt.awaits_snapshot() => return None,
+        let halt = self.halt.as_ref()?;
+        if halt.awaits_snapshot() {
+            return None;
+        }
+        let limit = match halt {
             Halt::Disputed(Dispute { stage: Stage::Replaying, mismatch, .. }) => mismatch.block,
             // The peers may have advanced so far that they have no digest as old as the local ones.
             Halt::Disputed(Dispute { stage: Stage::Replayed | Stage::Fetching { .. }, fenced: false, .. }) => {
                 self.exchange.next_comparable_height()
             }
             Halt::Disputed(_) | Halt::NoState(_) => Height::ZERO,
-        })
+        };
+        Some(limit)
     }
 
     /// The members whose state is known to differ from the local one or is being rebuilt, and `me` if it is halted.
     pub fn suspects(&self, me: Slot) -> BTreeSet<Slot> {
-        self.exchange.suspects().chain(self.is_halted().then_some(me)).collect()
+        let mut suspects: BTreeSet<Slot> = self.exchange.suspects().collect();
+        if self.is_halted() {
+            suspects.insert(me);
+        }
+        suspects
     }
 
     pub fn deadline(&self) -> Moment {
-        let halt = self.halt.as_ref().and_then(Halt::deadline);
-        halt.into_iter().chain(self.fence_retry_at).fold(self.exchange.deadline(), Moment::min)
+        let halt_deadline = self.halt.as_ref().and_then(Halt::deadline).unwrap_or(NEVER);
+        let fence_retry_at = self.fence_retry_at.unwrap_or(NEVER);
+        self.exchange.deadline().min(halt_deadline).min(fence_retry_at)
     }
 
     pub fn status(&self) -> Option<DivergenceStatus> {
-        self.halt.as_ref().map(Halt::status).or_else(|| self.resolved.clone())
+        match &self.halt {
+            Some(halt) => Some(halt.status()),
+            None => self.resolved.clone(),
+        }
     }
 
     pub fn counters(&self) -> DivergenceCounters {
@@ -189,18 +201,23 @@ impl Divergence {
 
     /// Handles a [`PeerMessage::Digests`].
     pub fn on_digests(&mut self, from: Slot, generation: u64, first: Height, digests: &[Digest], ack: (u64, Height)) {
-        self.needs_verdict |= self.exchange.receive(from, generation, first, digests, ack);
+        let is_recorded = self.exchange.receive(from, generation, first, digests, ack);
+        if is_recorded {
+            self.needs_verdict = true;
+        }
     }
 
     /// Answers a peer's request for the writes of a block.
     pub fn on_writes_request(&self, from: Slot, height: Height, out: &mut Outbox) {
-        let writes = self.writes.get(height).filter(|_| !self.is_fenced());
+        let writes = if self.is_fenced() { None } else { self.writes.get(height) };
         out.send(from, PeerMessage::Writes { height, writes });
     }
 
     /// Handles a peer's version of the writes of a block.
     pub fn on_writes(&mut self, height: Height, writes: Option<Bytes>) {
-        if let Some(dispute) = self.dispute().filter(|dispute| dispute.mismatch.block == height) {
+        if let Some(dispute) = self.dispute()
+            && dispute.mismatch.block == height
+        {
             dispute.key_search.compare(writes);
         }
     }
@@ -249,17 +266,21 @@ impl Divergence {
         snapshots: &Snapshots,
         out: &mut Outbox,
     ) -> Option<Action> {
-        if std::mem::take(&mut self.needs_verdict)
-            && let Some(action) = self.judge(now, applied, consensus, snapshots, out)
-        {
-            return Some(action);
+        if self.needs_verdict {
+            self.needs_verdict = false;
+            if let Some(action) = self.judge(now, applied, consensus, snapshots, out) {
+                return Some(action);
+            }
         }
+
+        // The rest concerns only a replay that has reached the disputed block.
         let Some(Halt::Disputed(dispute)) = &mut self.halt else { return None };
         if dispute.stage != Stage::Replaying || applied < dispute.mismatch.block {
             return None;
         }
         dispute.stage = Stage::Replayed;
         dispute.key_search.compare(self.writes.get(applied));
+        // The mismatch of a fenced replica holds the quorum's digest, so reaching that one settles the dispute.
         if dispute.fenced && self.exchange.local_digest(applied) == Some(dispute.mismatch.digest) {
             return self.resume(now, out);
         }
@@ -286,6 +307,7 @@ impl Divergence {
         if !may_compare {
             return None;
         }
+
         let mismatch_of = |(manifest, peer): (&Manifest, Slot)| Mismatch {
             block: manifest.block.height,
             exact: false,
@@ -298,7 +320,9 @@ impl Divergence {
         {
             return Some(self.fence(now, mismatch, false, out));
         }
-        let mismatch = snapshots.contested(&self.exchange.differing(), consensus).map(mismatch_of)?;
+
+        let contested = snapshots.contested(&self.exchange.differing(), consensus)?;
+        let mismatch = mismatch_of(contested);
         match self.dispute() {
             None if planted!("snapshot-conflict-ignored") => {}
             None => {
@@ -344,18 +368,20 @@ impl Divergence {
             },
             // The quorum against this replica may have been wrong itself and rebuilt its states since.
             Some(Halt::Disputed(Dispute { fenced: true, stage: Stage::Replayed, mismatch, .. })) => {
-                if self.exchange.is_upheld(mismatch.block, consensus) {
-                    if applied >= consensus.log_base() {
-                        return self.resume(now, out);
-                    }
-                    // The state is correct, but the log has been compacted past it.
-                    self.fetch_state(now);
+                if !self.exchange.is_upheld(mismatch.block, consensus) {
+                    return None;
                 }
+                if applied >= consensus.log_base() {
+                    return self.resume(now, out);
+                }
+                // The state is correct, but the log has been compacted past it.
+                self.fetch_state(now);
             }
             // The local digests have been discarded or are being recomputed.
             Some(Halt::NoState(_))
             | Some(Halt::Disputed(Dispute { fenced: true, .. }))
             | Some(Halt::Disputed(Dispute { stage: Stage::Discarding | Stage::Loading | Stage::Replaying, .. })) => {}
+            // Only the snapshots differ, and no side has a quorum. Matching digests cannot end this halt.
             Some(Halt::Disputed(Dispute { subject: Subject::Snapshot { .. }, mismatch: disputed, .. })) => {
                 match self.exchange.verdict(consensus) {
                     Verdict::Against(mismatch) => return Some(self.fence(now, mismatch, false, out)),
@@ -369,13 +395,15 @@ impl Divergence {
                     }
                 }
             }
+            // The executions differ, and no side has had a quorum so far.
             Some(Halt::Disputed(Dispute { mismatch: Mismatch { block, .. }, stage, .. })) => {
                 // The absence of a mismatch is not enough to resume, because the other side sends no digests while it
                 // rebuilds.
                 let is_confirmed = block <= confirmed || self.exchange.is_upheld(block, consensus);
                 match self.exchange.verdict(consensus) {
                     Verdict::Against(mismatch) => {
-                        return Some(self.fence(now, mismatch, stage == Stage::Replayed, out));
+                        let already_rebuilt = stage == Stage::Replayed;
+                        return Some(self.fence(now, mismatch, already_rebuilt, out));
                     }
                     Verdict::Unopposed | Verdict::Upheld if is_confirmed => return self.resume(now, out),
                     Verdict::Open(next) if is_confirmed => self.suspect(now, next, Subject::Execution),
@@ -401,15 +429,18 @@ impl Divergence {
         self.counters.fences += 1;
         // The findings of an earlier halt carry over only if it concerned the same block.
         let writes = self.writes.get(mismatch.block);
-        let key_search = match self.dispute().filter(|dispute| dispute.mismatch.block == mismatch.block) {
-            Some(earlier) => earlier.key_search.restarted(now, writes),
-            None => KeySearch::new(now, writes),
+        let key_search = match self.dispute() {
+            Some(earlier) if earlier.mismatch.block == mismatch.block => earlier.key_search.restarted(now, writes),
+            _ => KeySearch::new(now, writes),
         };
         let dispute =
             Dispute { mismatch, subject: Subject::Execution, fenced: true, stage: Stage::Replayed, key_search };
         self.halt = Some(Halt::Disputed(dispute));
         self.rewrite_fence(out);
-        Action::Fence { discard: if already_rebuilt { None } else { self.start_rebuild() } }
+
+        // A rebuild takes the dispute back to its first stage.
+        let discard = if already_rebuilt { None } else { self.start_rebuild() };
+        Action::Fence { discard }
     }
 
     /// Ends the halt because the state matches that of a quorum.
@@ -423,6 +454,6 @@ impl Divergence {
         if std::mem::take(&mut self.has_note) {
             out.start_job(Job::UpdateDisputeNote(None));
         }
-        halt.health().fenced.then_some(Action::Unfence)
+        if halt.health().fenced { Some(Action::Unfence) } else { None }
     }
 }

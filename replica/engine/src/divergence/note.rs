@@ -31,7 +31,8 @@ pub struct DisputeNote {
 impl DisputeNote {
     /// Reads the file, if it is intact.
     pub(crate) fn load(disk: &impl Disk) -> Option<Self> {
-        Self::decode(sealed::read(disk, FILE).ok()?.into()).ok()
+        let contents = sealed::read(disk, FILE).ok()?;
+        Self::decode(contents.into()).ok()
     }
 
     /// Writes the file, or removes it if there is no `note`.

@@ -75,9 +75,12 @@ impl Divergence {
         snapshots: &Snapshots,
         out: &mut Outbox,
     ) -> Option<Action> {
-        if self.fence_retry_at.take_if(|at| now >= *at).is_some() {
-            out.start_job(Job::UpdateFence(self.halt.as_ref().and_then(Halt::fence)));
+        if self.fence_retry_at.is_some_and(|retry_at| now >= retry_at) {
+            self.fence_retry_at = None;
+            let fence = self.halt.as_ref().and_then(Halt::fence);
+            out.start_job(Job::UpdateFence(fence));
         }
+
         match self.halt.as_mut()? {
             // A local snapshot is being loaded, and the memory may not hold a second state.
             Halt::NoState(NoState { load_at: None, fetch_at, .. }) if now >= *fetch_at => {
@@ -94,8 +97,9 @@ impl Divergence {
             // No quorum has formed. A replay may settle the dispute, if there is a state to start it from.
             Halt::Disputed(Dispute { stage: Stage::Waiting { until }, mismatch, .. }) if now >= *until => {
                 let base = consensus.chain().base();
-                if base == BlockRef::GENESIS || snapshots.catalog().trusted_below(mismatch.block, base.height).is_some()
-                {
+                let can_replay = base == BlockRef::GENESIS
+                    || snapshots.catalog().trusted_below(mismatch.block, base.height).is_some();
+                if can_replay {
                     self.start_rebuild().map(Action::DiscardSnapshots)
                 } else {
                     self.fetch_state(now);
@@ -130,7 +134,8 @@ impl Divergence {
         snapshots: &Snapshots,
         out: &mut Outbox,
     ) -> Option<Action> {
-        let (dispute, base) = (self.dispute()?, consensus.chain().base());
+        let dispute = self.dispute()?;
+        let base = consensus.chain().base();
         if let Some(manifest) = snapshots.catalog().trusted_below(dispute.mismatch.block, base.height) {
             dispute.stage = Stage::Loading;
             out.start_job(load_job(manifest, snapshots));
@@ -170,14 +175,15 @@ impl Divergence {
     /// On a replica without a state, tries to load one of its snapshots, because the disk error may have been
     /// transient or elsewhere. A fetch in progress takes precedence.
     pub fn retry_load(&mut self, now: Moment, snapshots: &Snapshots, out: &mut Outbox) {
-        if let Some(Halt::NoState(halt)) = &mut self.halt
-            && halt.load_at.is_some_and(|at| now >= at)
-            && !snapshots.is_fetching()
-            && let Some(manifest) = snapshots.catalog().next_to_load(halt.log_base, halt.last_loaded)
-        {
-            (halt.load_at, halt.last_loaded) = (None, Some(manifest.block.height));
-            out.start_job(load_job(manifest, snapshots));
+        let Some(Halt::NoState(halt)) = &mut self.halt else { return };
+        let is_due = halt.load_at.is_some_and(|load_at| now >= load_at);
+        if !is_due || snapshots.is_fetching() {
+            return;
         }
+        let Some(manifest) = snapshots.catalog().next_to_load(halt.log_base, halt.last_loaded) else { return };
+        halt.load_at = None;
+        halt.last_loaded = Some(manifest.block.height);
+        out.start_job(load_job(manifest, snapshots));
     }
 
     /// Ends the pause between two attempts to load, because a snapshot has become intact.
@@ -185,18 +191,23 @@ impl Divergence {
         if let Some(Halt::NoState(halt)) = &mut self.halt {
             halt.load_pause = LOAD_PAUSE;
             halt.last_loaded = None;
-            halt.load_at = halt.load_at.map(|_| now);
+            let is_loading = halt.load_at.is_none();
+            if !is_loading {
+                halt.load_at = Some(now);
+            }
         }
     }
 
     /// Handles the end of a load job for the snapshot at `height`. Returns its purpose, if the result is still wanted.
     pub fn on_load_finished(&mut self, now: Moment, height: Height) -> Option<LoadPurpose> {
         match self.halt.as_mut()? {
-            Halt::Disputed(dispute) => (dispute.stage == Stage::Loading).then_some(LoadPurpose::Rebuild),
+            Halt::Disputed(Dispute { stage: Stage::Loading, .. }) => Some(LoadPurpose::Rebuild),
+            Halt::Disputed(_) => None,
             Halt::NoState(halt) => {
                 halt.load_pause = (2 * halt.load_pause).min(LOAD_PAUSE_MAX);
                 halt.load_at = Some(now.plus(halt.load_pause));
-                (height >= halt.log_base).then_some(LoadPurpose::Restore)
+                // The log may have been compacted past the snapshot while it was loading.
+                if height >= halt.log_base { Some(LoadPurpose::Restore) } else { None }
             }
         }
     }
@@ -210,13 +221,18 @@ impl Divergence {
             Halt::Disputed(dispute) => {
                 let Mismatch { block, exact, .. } = dispute.mismatch;
                 // A replica that was not fenced has kept the snapshots of its old state, and a restart could load one.
-                let discard =
-                    (!dispute.fenced).then_some(Action::DiscardSnapshots(SuspectRange { from: block, exact }));
+                let discard = if dispute.fenced {
+                    None
+                } else {
+                    Some(Action::DiscardSnapshots(SuspectRange { from: block, exact }))
+                };
                 if state.applied < block {
                     dispute.stage = Stage::Replaying;
                     return discard;
                 }
-                self.resume(now, out).or(discard)
+                // At most one of the two is set, because only a fenced replica has to be unfenced.
+                let unfence = self.resume(now, out);
+                unfence.or(discard)
             }
             Halt::NoState(_) => {
                 self.counters.rebuilds += 1;

@@ -68,8 +68,12 @@ impl fmt::Display for DivergenceStatus {
         match &self.cause {
             Cause::Differs { block, exact, key, peer } => {
                 let at = if *exact { "at" } else { "at or below" };
-                let key = key.as_ref().map(|key| format!(", key {:?}", String::from_utf8_lossy(key)));
-                describe_mismatch(f, self.state, *peer, &format!("{at} block {block}{}", key.unwrap_or_default()))
+                let key = match key {
+                    Some(key) => format!(", key {:?}", String::from_utf8_lossy(key)),
+                    None => String::new(),
+                };
+                let place = format!("{at} block {block}{key}");
+                describe_mismatch(f, self.state, *peer, &place)
             }
             Cause::Unreadable { base, why } if self.state == StateDoubt::Over => {
                 write!(

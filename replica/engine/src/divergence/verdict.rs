@@ -55,8 +55,9 @@ pub(super) fn is_upheld(
     block: Height,
 ) -> bool {
     let agrees = |remote: &Digests| {
-        let common = local.newest_common(remote).filter(|common| *common >= block);
-        common.is_some_and(|common| local.get(common) == remote.get(common))
+        // A digest covers all earlier ones, so the newest common height decides.
+        let Some(common) = local.newest_common(remote) else { return false };
+        common >= block && local.get(common) == remote.get(common)
     };
     let agreeing = peers.iter().filter(|(_, remote)| agrees(remote)).map(|(slot, _)| *slot);
     voters.is_quorum(&agreeing.chain([me]).collect())
@@ -73,49 +74,76 @@ pub(super) fn verdict(
     refuted: &BTreeSet<Slot>,
     voters: &impl Voters,
 ) -> Verdict {
-    let mismatches: BTreeMap<Slot, Mismatch> = peers
-        .iter()
-        .filter(|(slot, _)| voters.is_voter(**slot))
-        .filter_map(|(slot, remote)| Some((*slot, find_mismatch(local, *slot, remote)?)))
-        .collect();
+    let mut mismatches: BTreeMap<Slot, Mismatch> = BTreeMap::new();
+    for (&slot, remote) in peers {
+        if voters.is_voter(slot)
+            && let Some(mismatch) = find_mismatch(local, slot, remote)
+        {
+            mismatches.insert(slot, mismatch);
+        }
+    }
+    // So few voters may all be lying.
     if mismatches.len() <= voters.liars_max() || planted!("difference-ignored") {
         return Verdict::Unopposed;
     }
+    if let Some(mismatch) = find_opposing_quorum(&mismatches, peers, voters) {
+        return Verdict::Against(mismatch);
+    }
+
+    let is_open =
+        |mismatch: &Mismatch| !refuted.contains(&mismatch.peer) && !is_upheld(me, local, peers, voters, mismatch.block);
+    let earliest_open = mismatches.into_values().filter(is_open).min_by_key(|mismatch| mismatch.block);
+    match earliest_open {
+        Some(mismatch) => Verdict::Open(mismatch),
+        None => Verdict::Upheld,
+    }
+}
+
+/// Returns the earliest mismatch of a quorum of the differing peers that agree with each other, if there is one.
+fn find_opposing_quorum(
+    mismatches: &BTreeMap<Slot, Mismatch>,
+    peers: &BTreeMap<Slot, &Digests>,
+    voters: &impl Voters,
+) -> Option<Mismatch> {
     // Look for a height at which a quorum of the differing peers agree with each other. It is enough to try the ends of
     // each peer's differing range, and the height just below each point where two of them diverge.
     let mut heights: BTreeSet<Height> = BTreeSet::new();
-    for (slot, mismatch) in &mismatches {
-        heights.extend([mismatch.block, peers[slot].last()]);
-        let others = mismatches.keys().filter_map(|other| peers[slot].first_difference(peers[other]));
-        heights.extend(others.map(Height::prev));
+    for (slot, mismatch) in mismatches {
+        let remote = peers[slot];
+        heights.insert(mismatch.block);
+        heights.insert(remote.last());
+        for other in mismatches.keys() {
+            if let Some(difference) = remote.first_difference(peers[other]) {
+                heights.insert(difference.prev());
+            }
+        }
     }
+
     for height in heights {
+        // Group the peers that differ from this replica at this height by their digest.
         let mut sides: BTreeMap<Digest, BTreeSet<Slot>> = BTreeMap::new();
-        for (slot, mismatch) in &mismatches {
-            if let Some(digest) = peers[slot].get(height).filter(|_| mismatch.block <= height) {
+        for (slot, mismatch) in mismatches {
+            if mismatch.block <= height
+                && let Some(digest) = peers[slot].get(height)
+            {
                 sides.entry(digest).or_default().insert(*slot);
             }
         }
         if let Some(side) = sides.values().find(|side| voters.is_quorum(side)) {
-            let on_side = side.iter().map(|slot| mismatches[slot]);
-            return Verdict::Against(on_side.min_by_key(|mismatch| mismatch.block).expect("a quorum is not empty"));
+            let earliest = side.iter().map(|slot| mismatches[slot]).min_by_key(|mismatch| mismatch.block);
+            return Some(earliest.expect("a quorum is not empty"));
         }
     }
-    let is_open =
-        |mismatch: &Mismatch| !refuted.contains(&mismatch.peer) && !is_upheld(me, local, peers, voters, mismatch.block);
-    mismatches
-        .into_values()
-        .filter(is_open)
-        .min_by_key(|mismatch| mismatch.block)
-        .map_or(Verdict::Upheld, Verdict::Open)
+    None
 }
 
 fn find_mismatch(local: &Digests, peer: Slot, remote: &Digests) -> Option<Mismatch> {
     let block = local.first_difference(remote)?;
     let below = block.prev();
     // All states are equal before the first block.
-    let exact = below == Height::ZERO || local.get(below).is_some_and(|local| Some(local) == remote.get(below));
-    Some(Mismatch { block, exact, peer, digest: remote.get(block).expect("both windows contain the block") })
+    let exact = below == Height::ZERO || local.get(below).is_some_and(|digest| Some(digest) == remote.get(below));
+    let digest = remote.get(block).expect("both windows contain the block");
+    Some(Mismatch { block, exact, peer, digest })
 }
 
 #[cfg(test)]

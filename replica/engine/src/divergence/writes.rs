@@ -59,7 +59,8 @@ impl KeySearch {
     /// Returns a search with the same findings and a fresh request budget. `writes` is used if the original ones are
     /// missing.
     pub fn restarted(&self, now: Moment, writes: Option<Bytes>) -> Self {
-        KeySearch { key: self.key.clone(), ..KeySearch::new(now, self.original.clone().or(writes)) }
+        let original = self.original.clone().or(writes);
+        KeySearch { key: self.key.clone(), ..KeySearch::new(now, original) }
     }
 
     pub fn key(&self) -> Option<Bytes> {
@@ -68,7 +69,10 @@ impl KeySearch {
 
     /// Compares the original writes with those of a peer or of a replay.
     pub fn compare(&mut self, other: Option<Bytes>) {
-        if let (None, Some(original), Some(other)) = (&self.key, &self.original, other) {
+        if self.key.is_none()
+            && let Some(original) = &self.original
+            && let Some(other) = other
+        {
             self.key = first_difference(original, &other);
         }
     }

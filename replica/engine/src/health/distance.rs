@@ -48,10 +48,14 @@ impl Distance {
         if epoch != self.epoch {
             *self = Distance { epoch, accepted: self.accepted, ..Distance::default() };
         }
-        let Some(round_trip) = round_trip else { return self.samples.clear() };
+        let Some(round_trip) = round_trip else {
+            self.samples.clear();
+            return;
+        };
         if now < self.sample_at {
             return;
         }
+
         self.sample_at = now.plus(SAMPLE_INTERVAL);
         self.samples.truncate(SAMPLES - 1);
         self.samples.push_front(round_trip);
@@ -120,10 +124,15 @@ impl Shortest {
             self.previous = self.current.take();
             self.period_end = now.plus(period);
         }
-        self.current = Some(self.current.map_or(round_trip, |shortest| shortest.min(round_trip)));
+        let shortest = self.current.unwrap_or(round_trip);
+        self.current = Some(shortest.min(round_trip));
     }
 
     fn get(&self) -> u64 {
-        self.previous.into_iter().chain(self.current).min().unwrap_or(0)
+        match (self.previous, self.current) {
+            (Some(previous), Some(current)) => previous.min(current),
+            (Some(only), None) | (None, Some(only)) => only,
+            (None, None) => 0,
+        }
     }
 }

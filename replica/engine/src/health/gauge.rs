@@ -1,4 +1,12 @@
 //! Turns single measurements of a delay into figures that one outlier cannot move. All durations are in microseconds.
+//!
+//! A gauge keeps the peak of each recent period. The delay that counts as lasting is the fourth highest of those:
+//!
+//! ```text
+//! peaks in ms                          highest   lasting
+//!   5    5  900    5    5    5    5    900       5
+//! 200    5  300    5  250    5  400    400       200
+//! ```
 
 use std::collections::VecDeque;
 
@@ -31,7 +39,8 @@ pub(super) struct Gauge {
 impl Gauge {
     #[inline]
     pub fn record(&mut self, now: Moment, delay: u64) {
-        if let Some((_, peak)) = self.period.take_if(|(end, _)| now >= *end) {
+        let finished_period = self.period.take_if(|(end, _)| now >= *end);
+        if let Some((_, peak)) = finished_period {
             self.peaks.truncate(PERIODS - 1);
             self.peaks.push_front(peak);
         }

@@ -13,13 +13,13 @@
 //! | `gauge` | The delays of the disk, the execution and the process |
 //! | `overtaking` | The comparison on a single block |
 //! | `distance` | The round trips to a quorum and to the leader |
-//! | `pace` | The time that a block takes |
+//! | `block_timer` | The time that a block takes |
 //! | `term` | The spacing of hand-overs |
 
+mod block_timer;
 mod distance;
 mod gauge;
 mod overtaking;
-mod pace;
 mod report;
 mod term;
 
@@ -30,10 +30,10 @@ use lockstep_types::{Configuration, FaultModel, Height, Slot, planted};
 
 use crate::links::RoundTrip;
 use crate::output::NEVER;
+use block_timer::BlockTimer;
 use distance::Distance;
 use gauge::{Gauge, Queue};
 use overtaking::Overtaking;
-use pace::Pace;
 pub use report::{Bottleneck, Degradation, HealthReport, VoterSet};
 use term::Terms;
 
@@ -89,7 +89,7 @@ pub(crate) struct Health {
     distance: Distance,
     /// The current leader, if this replica follows one, and the distance to it.
     leader: Option<(Slot, Distance)>,
-    pace: Pace,
+    block_timer: BlockTimer,
     terms: Terms,
     /// The time for which the last poll has asked.
     wake_at: Moment,
@@ -114,7 +114,7 @@ impl Health {
             process: Gauge::default(),
             distance: Distance::default(),
             leader: None,
-            pace: Pace::default(),
+            block_timer: BlockTimer::default(),
             terms: Terms::default(),
             wake_at: NEVER,
             applied: Height::ZERO,
@@ -131,11 +131,12 @@ impl Health {
     #[inline]
     pub fn measure(&mut self, now: Moment, positions: Positions, wake_at: Moment) {
         let Positions { queued, durable, executable, applied } = positions;
+        // The delay of the process is the time by which this poll is later than the last one has asked for.
         self.process.record(now, now.since(self.wake_at));
         self.wake_at = wake_at.max(now);
         self.disk.observe(now, queued.get(), durable.get());
         self.execution.observe(now, executable.get(), applied.get());
-        self.pace.observe(now, executable, applied);
+        self.block_timer.observe(now, executable, applied);
         self.applied = applied;
     }
 
@@ -150,7 +151,7 @@ impl Health {
         self.observe_leader(now, config, circumstances.leader);
         let applied_by_peers = self.peers.iter().filter_map(|(peer, report)| Some((*peer, report.as_ref()?.applied)));
         self.overtaking.observe(self.execution.item(), self.execution.wait(now), applied_by_peers);
-        self.pace.sample();
+        self.block_timer.sample();
         if now >= self.applied_sample_at {
             self.applied_samples = [self.applied_samples[1], self.applied];
             self.applied_sample_at = now.plus(APPLIED_INTERVAL);
@@ -162,12 +163,13 @@ impl Health {
         self.obstacle = self.found.iter().find(is_obstacle).copied();
 
         self.terms.observe(now, circumstances.leads, !self.found.is_empty());
-        if self.terms.trial_start(now).is_some_and(|start| !self.was_slow_after(start)) {
+        let has_led_quickly = self.terms.trial_start(now).is_some_and(|start| !self.was_slow_after(start));
+        if has_led_quickly {
             self.terms.end_wait(now);
         }
 
-        let sets_pace = !is_unable && !is_rebuilding && !self.pace.is_stuck(now);
-        let block_time = if self.execution.gauge.is_noticeable(now) { self.pace.block_time() } else { 0 };
+        let may_throttle_leader = !is_unable && !is_rebuilding && !self.block_timer.is_stuck(now);
+        let block_time = if self.execution.gauge.is_noticeable(now) { self.block_timer.block_time() } else { 0 };
         self.report = HealthReport {
             disk: self.disk.gauge.highest(),
             execution: self.execution.gauge.highest(),
@@ -175,15 +177,22 @@ impl Health {
             link: self.distance.highest(),
             handicap: self.handicap(now, is_unable, backlog, is_rebuilding),
             applied: self.applied,
-            block_time: sets_pace.then_some(block_time),
+            block_time: if may_throttle_leader { Some(block_time) } else { None },
             unheard,
             mib_time,
         };
     }
 
+    /// Notes the round trip to the leader. Its history starts again with each new leader.
     fn observe_leader(&mut self, now: Moment, config: &Configuration, leader: Option<(Slot, RoundTrip)>) {
-        let Some((slot, round_trip)) = leader else { return self.leader = None };
-        self.leader.take_if(|(earlier, _)| *earlier != slot);
+        let Some((slot, round_trip)) = leader else {
+            self.leader = None;
+            return;
+        };
+        let has_changed = self.leader.as_ref().is_some_and(|(earlier, _)| *earlier != slot);
+        if has_changed {
+            self.leader = None;
+        }
         let (_, distance) = self.leader.get_or_insert_with(|| (slot, Distance::default()));
         distance.observe(now, config.epoch(), Some(round_trip));
     }
@@ -193,11 +202,15 @@ impl Health {
         let bottlenecks = [Bottleneck::Process, Bottleneck::Link, Bottleneck::Disk, Bottleneck::Execution];
         let mut found: Vec<Degradation> =
             bottlenecks.into_iter().filter_map(|bottleneck| self.compare(now, bottleneck, config)).collect();
-        found.extend(self.slow_link_to_leader());
+        if let Some(degradation) = self.slow_link_to_leader() {
+            found.push(degradation);
+        }
+
         let is_harmless = |degradation: &Degradation| {
             let is_accepted_link = degradation.bottleneck == Bottleneck::Link && self.distance.is_accepted();
             is_accepted_link || !delays_clients(degradation, config)
         };
+        // Harmful ones come first, and among those the severe ones. The sort is stable, so ties keep the order above.
         found.sort_by_key(|degradation| (is_harmless(degradation), !degradation.is_severe));
         found
     }
@@ -205,12 +218,27 @@ impl Health {
     /// Returns the degradation by one bottleneck, if enough peers are free of it.
     fn compare(&self, now: Moment, bottleneck: Bottleneck, config: &Configuration) -> Option<Degradation> {
         let (delay, is_current) = match self.gauge(bottleneck) {
-            Some(gauge) => (Some(gauge.lasting(now)).filter(|delay| *delay >= NOTICEABLE)?, gauge.is_severe(now)),
-            None => (Some(self.distance.lasting()).filter(|delay| *delay > 0)?, true),
+            Some(gauge) => {
+                let delay = gauge.lasting(now);
+                if delay < NOTICEABLE {
+                    return None;
+                }
+                (delay, gauge.is_severe(now))
+            }
+            // Only the link has no gauge.
+            None => {
+                let delay = self.distance.lasting();
+                if delay == 0 {
+                    return None;
+                }
+                (delay, true)
+            }
         };
+
         let quicker = self.quicker_peers(bottleneck, delay);
         let mut peer_delays: Vec<u64> = quicker.map(|(peer, report)| self.delay_of(peer, report, bottleneck)).collect();
         peer_delays.sort_unstable();
+        // The lowest delays may be lies, so one more peer than can lie must be quicker.
         let peer_delay = *peer_delays.get(config.liars_max())?;
         Some(Degradation { bottleneck, delay, peer_delay, is_severe: is_current && delay >= SEVERE })
     }
@@ -219,25 +247,35 @@ impl Health {
     fn slow_link_to_leader(&self) -> Option<Degradation> {
         let (leader, distance) = self.leader.as_ref()?;
         let delay = distance.lasting();
-        let peer_delay = self.peers.get(leader)?.as_ref()?.link;
-        let degradation = Degradation { bottleneck: Bottleneck::Link, delay, peer_delay, is_severe: delay >= SEVERE };
-        (peer_delay < delay / FARTHER && !planted!("slow-link-to-leader-ready")).then_some(degradation)
+        let leader_report = self.peers.get(leader)?.as_ref()?;
+        let peer_delay = leader_report.link;
+        let is_leader_closer = peer_delay < delay / FARTHER;
+        if !is_leader_closer || planted!("slow-link-to-leader-ready") {
+            return None;
+        }
+        Some(Degradation { bottleneck: Bottleneck::Link, delay, peer_delay, is_severe: delay >= SEVERE })
     }
 
     /// Returns whether this replica has had a delay since `start` that another voter does not have.
     fn was_slow_after(&self, start: Moment) -> bool {
         let has_own_delay = |bottleneck: Bottleneck| {
-            let gauge = self.gauge(bottleneck).filter(|gauge| gauge.was_noticeable_after(start));
-            gauge.is_some_and(|gauge| self.quicker_peers(bottleneck, gauge.highest()).next().is_some())
+            let Some(gauge) = self.gauge(bottleneck) else { return false };
+            gauge.was_noticeable_after(start) && self.quicker_peers(bottleneck, gauge.highest()).next().is_some()
         };
         let gauged = [Bottleneck::Process, Bottleneck::Disk, Bottleneck::Execution];
         self.distance.was_long_after(start) || gauged.into_iter().any(has_own_delay)
     }
 
+    /// Returns a peer's delay. For the execution, its time for the block that is waiting here counts if that is
+    /// shorter.
     fn delay_of(&self, peer: Slot, report: &HealthReport, bottleneck: Bottleneck) -> u64 {
         let reported = report.delay(bottleneck);
-        let for_waiting_block = self.overtaking.lead_of(peer, SLOWER).filter(|_| bottleneck == Bottleneck::Execution);
-        for_waiting_block.map_or(reported, |needed| needed.min(reported))
+        if bottleneck == Bottleneck::Execution
+            && let Some(needed) = self.overtaking.lead_of(peer, SLOWER)
+        {
+            return needed.min(reported);
+        }
+        reported
     }
 
     fn gauge(&self, bottleneck: Bottleneck) -> Option<&Gauge> {
@@ -261,21 +299,25 @@ impl Health {
         })
     }
 
+    /// Returns the delay that clients should expect if this replica led now.
     fn handicap(&self, now: Moment, is_unable: bool, backlog: u64, is_rebuilding: bool) -> u64 {
-        let mut execution = backlog.saturating_mul(self.pace.block_time());
+        let mut execution = backlog.saturating_mul(self.block_timer.block_time());
         if is_rebuilding && backlog > 0 {
             // The first blocks of a replay say little about the rest.
             execution = execution.max(backlog.saturating_mul(REPLAY_BLOCK_TIME)).max(NOTICEABLE);
         }
         let waits = [execution, self.execution.wait(now), self.disk.wait(now)];
         let longest_wait = waits.into_iter().filter(|wait| *wait >= NOTICEABLE).max().unwrap_or(0);
+
+        // A degradation that is not severe must not give a severe handicap, even if its delay once was that long.
         let lasting = match self.degradation() {
             Some(Degradation { delay, is_severe: true, .. }) => delay,
             Some(Degradation { delay, .. }) => delay.min(SEVERE - 1),
             None => 0,
         };
-        let is_unable = is_unable || self.obstacle.is_some();
-        longest_wait.max(lasting).max(if is_unable { SEVERE } else { 0 })
+        let handicap = longest_wait.max(lasting);
+        let cannot_serve = is_unable || self.obstacle.is_some();
+        if cannot_serve { handicap.max(SEVERE) } else { handicap }
     }
 
     fn reports(&self) -> impl Iterator<Item = (Slot, &HealthReport)> {
@@ -321,7 +363,8 @@ impl Health {
     pub fn should_decline(&self, config: &Configuration) -> bool {
         let is_slow = !self.found.is_empty() || self.report.handicap >= SEVERE;
         let quick_peers = self.reports().filter(|(_, report)| report.handicap == 0).count();
-        is_slow && quick_peers > config.liars_max() && self.terms.since().is_none()
+        let leads = self.terms.since().is_some();
+        is_slow && quick_peers > config.liars_max() && !leads
     }
 
     /// Notes that `leader` is transferring leadership to this replica.
@@ -336,7 +379,10 @@ impl Health {
 
     /// Returns the voter to which this leader should hand over now, if there is one.
     pub fn take_successor(&mut self, now: Moment, config: &Configuration) -> Option<Slot> {
-        let since = self.terms.since().filter(|_| !planted!("slow-leader-stays"))?;
+        let since = self.terms.since()?;
+        if planted!("slow-leader-stays") {
+            return None;
+        }
         let is_reason = |found: &&Degradation| match self.gauge(found.bottleneck) {
             // The history may be that of a replay which ended before this term.
             Some(gauge) => gauge.was_noticeable_after(since) && delays_clients(found, config),
@@ -345,7 +391,10 @@ impl Health {
         let reason = self.found.iter().find(is_reason)?;
         let quicker = self.quicker_peers(reason.bottleneck, reason.delay);
         let (successor, _) = quicker.min_by_key(|(_, report)| (report.handicap, report.link))?;
-        self.terms.attempt(now, self.obstacle.is_some()).then_some(successor)
+
+        let cannot_serve = self.obstacle.is_some();
+        let may_hand_over = self.terms.attempt(now, cannot_serve);
+        if may_hand_over { Some(successor) } else { None }
     }
 }
 

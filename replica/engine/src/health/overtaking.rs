@@ -29,14 +29,17 @@ impl Overtaking {
         }
         self.wait = wait;
         let Some(block) = block else { return };
-        for (peer, _) in applied.filter(|(_, height)| height.get() >= block) {
-            self.finished_after.entry(peer).or_insert(wait);
+        for (peer, height) in applied {
+            if height.get() >= block {
+                self.finished_after.entry(peer).or_insert(wait);
+            }
         }
     }
 
     /// Returns the time that a peer has needed for the block, if this replica has waited `factor` times as long.
     pub fn lead_of(&self, peer: Slot, factor: u64) -> Option<u64> {
         let needed = *self.finished_after.get(&peer)?;
-        (self.wait >= WAIT_MIN && needed < self.wait / factor).then_some(needed)
+        let is_far_ahead = self.wait >= WAIT_MIN && needed < self.wait / factor;
+        if is_far_ahead { Some(needed) } else { None }
     }
 }

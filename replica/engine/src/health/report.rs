@@ -35,13 +35,19 @@ pub struct VoterSet(pub u32);
 
 impl VoterSet {
     pub(crate) fn select(config: &Configuration, is_selected: impl Fn(Slot) -> bool) -> Self {
-        let selected = (0..u32::BITS).zip(config.voters().keys()).filter(|(_, voter)| is_selected(**voter));
-        VoterSet(selected.map(|(bit, _)| 1 << bit).sum())
+        let mut bits = 0;
+        for (bit, voter) in (0..u32::BITS).zip(config.voters().keys()) {
+            if is_selected(*voter) {
+                bits |= 1 << bit;
+            }
+        }
+        VoterSet(bits)
     }
 
+    /// Iterates over the voters of `config` that are in the set.
     pub(crate) fn among(self, config: &Configuration) -> impl Iterator<Item = Slot> {
-        let selected = (0..u32::BITS).zip(config.voters().keys()).filter(move |(bit, _)| self.0 >> bit & 1 == 1);
-        selected.map(|(_, voter)| *voter)
+        let numbered = (0..u32::BITS).zip(config.voters().keys());
+        numbered.filter(move |(bit, _)| self.0 & (1 << bit) != 0).map(|(_, voter)| *voter)
     }
 }
 

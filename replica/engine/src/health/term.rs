@@ -40,7 +40,9 @@ impl Terms {
     /// Notes whether this replica leads, and whether it is degraded.
     pub fn observe(&mut self, now: Moment, leads: bool, is_degraded: bool) {
         if leads {
-            self.current.get_or_insert(Term { since: now, began_degraded: is_degraded, attempted_at: None });
+            if self.current.is_none() {
+                self.current = Some(Term { since: now, began_degraded: is_degraded, attempted_at: None });
+            }
             return;
         }
         let Some(ended) = self.current.take() else { return };
@@ -58,8 +60,13 @@ impl Terms {
 
     /// Returns the time since which this leader must have been quick to end its wait, if it has led for that long.
     pub fn trial_start(&self, now: Moment) -> Option<Moment> {
-        let start = Moment::from_micros(now.as_micros().checked_sub(self.wait / QUICK_DIVISOR)?);
-        (now < self.wait_until && self.since()? <= start).then_some(start)
+        if now >= self.wait_until {
+            return None;
+        }
+        let trial_length = self.wait / QUICK_DIVISOR;
+        let start = Moment::from_micros(now.as_micros().checked_sub(trial_length)?);
+        let leads_since = self.since()?;
+        if leads_since <= start { Some(start) } else { None }
     }
 
     pub fn end_wait(&mut self, now: Moment) {

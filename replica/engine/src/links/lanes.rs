@@ -56,6 +56,7 @@ pub(super) struct Router {
 }
 
 impl Router {
+    /// Forgets the messages that were sent before the last marker that the peer has received.
     pub fn on_delivered(&mut self, before: Moment) {
         self.delivered = before;
         while self.in_transit.pop_front_if(|(_, sent)| *sent < before).is_some() {}
@@ -67,6 +68,7 @@ impl Router {
         self.batches.iter().map(|(_, bytes)| bytes).sum()
     }
 
+    /// Adds data to the newest batch, or starts a batch if that one is a probe interval old and there is room.
     fn count_bytes(&mut self, now: Moment, size: u64) {
         let is_full = self.batches.len() == BATCHES_MAX;
         match self.batches.back_mut() {
@@ -79,23 +81,34 @@ impl Router {
     pub fn route(&mut self, now: Moment, meter: &Meter, outgoing: &mut Outgoing, added: &mut Vec<Outgoing>) -> bool {
         assert_eq!(outgoing.lane, Lane::Ordered, "a message is routed twice");
         let delivered = self.delivered;
-        let is_pending = |sent: Option<Moment>| sent >= Some(delivered);
-        let has_large_message = is_pending(self.congested_at);
+        let is_in_transit = |sent: Option<Moment>| sent >= Some(delivered);
+        let has_large_message = is_in_transit(self.congested_at);
         let is_congested = || meter.outgoing_lag() > 0 || has_large_message;
-        match traffic(&outgoing.message) {
-            _ if matches!(outgoing.message, PeerMessage::Probe(_)) => {}
-            _ if !meter.is_live(now) => return true,
-            Traffic::Data if has_large_message && self.may_overtake(now, &outgoing.message) => {}
+
+        let is_probe = matches!(outgoing.message, PeerMessage::Probe(_));
+        let takes_express = match traffic(&outgoing.message) {
+            _ if is_probe => true,
+            // The express lane is used for other messages only while probes show that it works.
+            _ if !meter.is_live(now) => false,
+            Traffic::Data if has_large_message && self.may_overtake(now, &outgoing.message) => true,
             Traffic::Data | Traffic::Requests => return self.admit(now, &outgoing.message),
-            Traffic::Urgent if is_congested() => {}
-            // Measuring a lag takes several probes. Until then, some heartbeats take the express lane as a precaution.
-            Traffic::Heartbeat
-                if is_congested() || (is_pending(self.data_at) && now.since(self.heartbeat_at) >= PROBE_INTERVAL) =>
-            {
-                self.heartbeat_at = now;
+            Traffic::Urgent => is_congested(),
+            Traffic::Heartbeat => {
+                // Measuring a lag takes several probes. Until then, some heartbeats take the express lane as a
+                // precaution.
+                let is_precaution = is_in_transit(self.data_at) && now.since(self.heartbeat_at) >= PROBE_INTERVAL;
+                let takes_express = is_congested() || is_precaution;
+                if takes_express {
+                    self.heartbeat_at = now;
+                }
+                takes_express
             }
-            Traffic::Heartbeat | Traffic::Urgent | Traffic::Other => return true,
+            Traffic::Other => false,
+        };
+        if !takes_express {
+            return true;
         }
+
         if let PeerMessage::Consensus(Message::Heartbeat { view, round, committed, acknowledged, .. }) =
             outgoing.message
         {
@@ -142,10 +155,12 @@ impl Router {
         if size >= COMPARED_BYTES
             && let Some(digest) = fingerprint(message)
         {
-            if self.in_transit.iter().any(|(other, _)| *other == (digest, size)) {
+            let is_copy = self.in_transit.iter().any(|(other, _)| *other == (digest, size));
+            if is_copy {
                 return false;
             }
-            self.in_transit.drain(..self.in_transit.len().saturating_sub(IN_TRANSIT_MAX - 1));
+            let excess = self.in_transit.len().saturating_sub(IN_TRANSIT_MAX - 1);
+            self.in_transit.drain(..excess);
             self.in_transit.push_back(((digest, size), now));
         }
         self.data_at = Some(now);

@@ -1,4 +1,14 @@
 //! The measurements of one link. All durations are in microseconds, and the two clocks are never compared.
+//!
+//! In this example, the clocks of A and B differ by seconds, and A measures a round trip of 20 ms:
+//!
+//! ```text
+//! A's clock   B's clock
+//! 1000 ms                 A sends a probe with sent = 1000
+//!             7010 ms     it arrives
+//!             7050 ms     B sends its next probe, with echo = 1000 + (7050 - 7010) = 1040
+//! 1060 ms                 it arrives, and the round trip is 1060 - 1040 = 20
+//! ```
 
 use std::collections::VecDeque;
 
@@ -60,7 +70,8 @@ pub(super) struct Meter {
     /// The longest of the round trips, as of the last probe to the peer.
     settled: u64,
     /// The highest lag of the previous and of the current period, and the start of the latter.
-    peaks: [u64; 2],
+    previous_peak: u64,
+    current_peak: u64,
     period_start: Moment,
 }
 
@@ -110,7 +121,7 @@ impl Meter {
     /// Returns the highest recent lag. A request and its reply cross the link in turn, so a timeout must not shrink as
     /// soon as the first has arrived.
     pub fn peak_lag(&self) -> u64 {
-        self.peaks.into_iter().fold(self.lag(), u64::max)
+        self.lag().max(self.previous_peak).max(self.current_peak)
     }
 
     pub fn on_probe(&mut self, now: Moment, probe: Probe) {
@@ -120,24 +131,31 @@ impl Meter {
             self.resumed_at = now;
         }
         self.notice_own_stop(now);
-        if self.last.replace((probe, now)).is_some_and(|(previous, _)| probe.sent < previous.sent) {
+
+        let has_clock_gone_back = self.last.is_some_and(|(previous, _)| probe.sent < previous.sent);
+        self.last = Some((probe, now));
+        if has_clock_gone_back {
             // The peer has restarted with another clock.
             self.unmatched.clear();
             self.marker = self.marker.min(probe.sent);
         }
-        if probe.sent > self.marker && self.unmatched.len() < UNMATCHED_MAX {
+        let awaits_marker = probe.sent > self.marker;
+        if awaits_marker && self.unmatched.len() < UNMATCHED_MAX {
             // A marker removes only a prefix, so a probe out of order would count as lag for too long.
             assert!(self.unmatched.back().is_none_or(|(last, _)| *last <= probe.sent), "probes are out of order");
             self.unmatched.push_back((probe.sent, now));
         }
+
+        let Some(echo) = probe.echo else { return };
         // A round trip that spans a stop of either process says nothing about the link.
-        if let Some(echo) = probe.echo.filter(|echo| *echo >= self.resumed_at || planted!("freeze-counts-as-distance"))
-        {
-            // A busy process yields large samples for an instant. Only a lasting delay may raise the timeouts far.
-            let highest = (2 * (self.settled + PROBE_INTERVAL)).min(DELAY_MAX);
-            self.samples.truncate(SAMPLES - 1);
-            self.samples.push_front(now.since(echo).min(highest));
+        let spans_stop = echo < self.resumed_at;
+        if spans_stop && !planted!("freeze-counts-as-distance") {
+            return;
         }
+        // A busy process yields large samples for an instant. Only a lasting delay may raise the timeouts far.
+        let highest = (2 * (self.settled + PROBE_INTERVAL)).min(DELAY_MAX);
+        self.samples.truncate(SAMPLES - 1);
+        self.samples.push_front(now.since(echo).min(highest));
     }
 
     fn notice_own_stop(&mut self, now: Moment) {
@@ -155,16 +173,21 @@ impl Meter {
     pub fn next_probe(&mut self, now: Moment) -> Probe {
         self.notice_own_stop(now);
         self.probed_at = Some(now);
+
         // The number of probes bounds the lag, so a peer that falls silent does not look slow.
         let waited = self.unmatched.front().map_or(0, |(_, arrived)| now.since(*arrived));
         let lag = waited.min(self.unmatched.len() as u64 * PROBE_INTERVAL);
         self.incoming_lag = if lag < LAG_MIN { 0 } else { lag };
         if now.since(self.period_start) >= LAG_MEMORY {
-            (self.peaks, self.period_start) = ([self.peaks[1], 0], now);
+            self.previous_peak = self.current_peak;
+            self.current_peak = 0;
+            self.period_start = now;
         }
-        self.peaks[1] = self.peaks[1].max(self.lag());
+        self.current_peak = self.current_peak.max(self.lag());
         self.settled = self.round_trip();
-        assert!(self.settled.max(self.peaks[1]) <= DELAY_MAX, "a peer has raised a measurement beyond its bound");
+        assert!(self.settled.max(self.current_peak) <= DELAY_MAX, "a peer has raised a measurement beyond its bound");
+
+        // Adding the time for which the peer's probe has been here keeps that time out of the peer's round trip.
         let echo = self.recent_probe(now).map(|(probe, arrived)| probe.sent.plus(now.since(arrived)));
         Probe { sent: now, echo, marker: self.marker, lag: self.incoming_lag, health: None }
     }

@@ -91,9 +91,13 @@ impl Link {
         }
         let measured = self.meter.distance();
         let in_transit = self.router.bytes_in_transit();
-        let unloaded = measured.saturating_sub(self.meter.lag() + QUEUEING_PER_BYTE * in_transit);
+        let own_queueing = self.meter.lag() + QUEUEING_PER_BYTE * in_transit;
+        let unloaded = measured.saturating_sub(own_queueing);
         let loaded = measured + self.meter.outgoing_lag();
-        let avoidable = mib_time.map_or(0, |time| loaded.saturating_sub(rate::queueing_time(in_transit, time)));
+        let avoidable = match mib_time {
+            Some(mib_time) => loaded.saturating_sub(rate::queueing_time(in_transit, mib_time)),
+            None => 0,
+        };
         Some(RoundTrip { measured, unloaded, avoidable, dependable: measured })
     }
 }
@@ -138,7 +142,9 @@ impl Links {
     }
 
     pub fn status(&self, now: Moment) -> Vec<LinkStatus> {
-        self.live(now).map(|(peer, it)| LinkStatus { peer, round_trip: it.distance(), lag: it.lag() }).collect()
+        let status =
+            |(peer, meter): (Slot, &Meter)| LinkStatus { peer, round_trip: meter.distance(), lag: meter.lag() };
+        self.live(now).map(status).collect()
     }
 
     /// Returns the round trip to a quorum of the voters, unless too few links are measured.
@@ -151,7 +157,8 @@ impl Links {
             figures.sort_unstable();
             figures
         };
-        // This replica is one of the quorum.
+
+        // This replica is one of the quorum, and the index starts at zero.
         let farthest = config.quorum().checked_sub(2)?;
         let measured = sorted(|link| link.measured);
         Some(RoundTrip {
@@ -169,8 +176,7 @@ impl Links {
 
     /// Returns the other voters whose links work, with their reports.
     pub fn health_reports(&self, now: Moment, config: &Configuration) -> BTreeMap<Slot, Option<HealthReport>> {
-        let voters = self.live(now).filter(|(peer, _)| config.voter(*peer).is_some());
-        voters.map(|(peer, meter)| (peer, meter.health())).collect()
+        self.live_voters(now, config).map(|(peer, meter)| (peer, meter.health())).collect()
     }
 
     /// Returns the other voters whose probes do not arrive.
@@ -191,7 +197,9 @@ impl Links {
     }
 
     pub fn on_disconnected(&mut self, peer: Slot) {
-        self.links.entry(peer).and_modify(|link| *link = Link::default());
+        if let Some(link) = self.links.get_mut(&peer) {
+            *link = Link::default();
+        }
     }
 
     pub fn on_probe(&mut self, now: Moment, from: Slot, probe: Probe) {
@@ -222,27 +230,35 @@ impl Links {
         if now < self.probe_at {
             return;
         }
+
         self.probe_at = now.plus(PROBE_INTERVAL);
         self.links.retain(|peer, _| !config.is_removed(*peer));
         for (peer, link) in &mut self.links {
             let probe = Probe { health: Some(health), ..link.meter.next_probe(now) };
             out.send(*peer, PeerMessage::Probe(probe));
         }
-        let mut padding = Bytes::new();
-        let is_untrusted = config.fault_model() == FaultModel::Byzantine;
-        if is_untrusted && now >= self.test_at && self.live(now).any(|(peer, meter)| peer == leader && meter.lag() > 0)
-        {
-            self.test_at = now.plus(LAG_MEMORY);
-            padding = vec![0; TEST_BYTES].into();
-        } else if self.take_rate_test(now, config, leader) {
-            padding = vec![0; rate::PADDING_BYTES].into();
-        }
+
+        let padding = self.take_test_padding(now, config, leader);
         for (peer, Link { meter, .. }) in &self.links {
             let is_idle = *peer != leader && meter.is_live(now) && meter.lag() == 0;
             let is_tested = is_idle && config.voter(*peer).is_some();
             let padding = if is_tested { padding.clone() } else { Bytes::new() };
             out.send(*peer, PeerMessage::Marker { sent: now, padding });
         }
+    }
+
+    /// Returns the padding for the markers on the idle links. It is empty unless a test is due, which then counts as
+    /// done.
+    fn take_test_padding(&mut self, now: Moment, config: &Configuration, leader: Slot) -> Bytes {
+        let may_test_lag = config.fault_model() == FaultModel::Byzantine && now >= self.test_at;
+        if may_test_lag && self.live(now).any(|(peer, meter)| peer == leader && meter.lag() > 0) {
+            self.test_at = now.plus(LAG_MEMORY);
+            return vec![0; TEST_BYTES].into();
+        }
+        if self.take_rate_test(now, config, leader) {
+            return vec![0; rate::PADDING_BYTES].into();
+        }
+        Bytes::new()
     }
 
     /// Assigns a lane to each message, and removes the copies of large messages that are still in transit.
@@ -253,7 +269,9 @@ impl Links {
         }
         let mut added = Vec::new();
         messages.retain_mut(|outgoing| {
-            self.links.get_mut(&outgoing.to).is_none_or(|it| it.router.route(now, &it.meter, outgoing, &mut added))
+            // A peer without a link has only the ordered lane.
+            let Some(link) = self.links.get_mut(&outgoing.to) else { return true };
+            link.router.route(now, &link.meter, outgoing, &mut added)
         });
         messages.append(&mut added);
     }
@@ -269,5 +287,10 @@ impl Links {
     /// Iterates over the links on which probes pass in both directions.
     fn live(&self, now: Moment) -> impl Iterator<Item = (Slot, &Meter)> + Clone {
         self.links.iter().map(|(peer, link)| (*peer, &link.meter)).filter(move |(_, meter)| meter.is_live(now))
+    }
+
+    /// Iterates over those of the [live](Self::live) links that lead to voters.
+    fn live_voters(&self, now: Moment, config: &Configuration) -> impl Iterator<Item = (Slot, &Meter)> {
+        self.live(now).filter(|(peer, _)| config.voter(*peer).is_some())
     }
 }

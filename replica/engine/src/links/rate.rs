@@ -41,15 +41,21 @@ impl RateMeter {
             self.transits.push_front(transit);
             return;
         }
-        let Some(bare) = self.transits.iter().min().filter(|_| self.transits.len() == SAMPLES) else { return };
+
+        if self.transits.len() < SAMPLES {
+            return;
+        }
+        let Some(bare) = self.transits.iter().min() else { return };
         // The difference is negative if the link or the peer's clock has changed meanwhile.
         if let Ok(added) = u64::try_from(transit - bare) {
-            self.result = Some((added.saturating_mul(1 << 20) / padding_bytes as u64, now));
+            let mib_time = added.saturating_mul(1 << 20) / padding_bytes as u64;
+            self.result = Some((mib_time, now));
         }
     }
 
     fn mib_time(&self, now: Moment) -> Option<u64> {
-        self.result.filter(|(_, at)| now.since(*at) < VALID_FOR).map(|(time, _)| time)
+        let (mib_time, tested_at) = self.result?;
+        if now.since(tested_at) < VALID_FOR { Some(mib_time) } else { None }
     }
 }
 
@@ -59,12 +65,13 @@ impl Links {
         if now < self.rate_test_at {
             return false;
         }
-        let Some(Link { meter, .. }) = self.links.get(&leader).filter(|link| link.meter.is_live(now)) else {
+        let Some(Link { meter: to_leader, .. }) = self.links.get(&leader) else { return false };
+        if !to_leader.is_live(now) {
             return false;
-        };
-        let others = self.live(now).filter(|(peer, _)| *peer != leader && config.voter(*peer).is_some());
+        }
+        let others = self.live_voters(now, config).filter(|(peer, _)| *peer != leader);
         let Some(nearest) = others.map(|(_, other)| other.distance()).min() else { return false };
-        let seems_far = meter.distance() + meter.lag() > 2 * nearest + MARGIN;
+        let seems_far = to_leader.distance() + to_leader.lag() > 2 * nearest + MARGIN;
         if seems_far {
             self.rate_test_at = now.plus(INTERVAL);
         }
@@ -76,12 +83,14 @@ impl Links {
         let from_voters = self.links.iter().filter(|(peer, _)| config.voter(**peer).is_some());
         let mut times: Vec<u64> = from_voters.filter_map(|(_, link)| link.rate.mib_time(now)).collect();
         times.sort_unstable();
-        times.get(config.quorum().checked_sub(2)?).copied()
+        // This replica is one of the quorum, and the index starts at zero.
+        let slowest_needed = config.quorum().checked_sub(2)?;
+        times.get(slowest_needed).copied()
     }
 
     /// Returns the time for a MiB that a quorum of the other voters reports, or a shorter one.
     pub(super) fn mib_time_of_peers(&self, now: Moment, config: &Configuration) -> Option<u64> {
-        let voters = self.live(now).filter(|(peer, _)| config.voter(*peer).is_some());
+        let voters = self.live_voters(now, config);
         let mut times: Vec<u64> = voters.filter_map(|(_, meter)| meter.health()?.mib_time).collect();
         times.sort_unstable();
         times.get(config.quorum() - 1).copied()

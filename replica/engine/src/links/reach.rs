@@ -29,12 +29,15 @@ impl Links {
         };
         let is_answered = if config.fault_model() == FaultModel::Byzantine {
             // Any voter passes a request on, and a faulty leader could withhold its echo.
-            self.live(now).any(|(peer, _)| config.voter(peer).is_some())
+            self.live_voters(now, config).next().is_some()
         } else {
             link.meter.is_live(now)
         };
         let timeout = UNANSWERED_TIMEOUTS * self.options.election + exchange_time(&link.meter);
-        self.unanswered.take_if(|unanswered| is_answered || unanswered.leader != leader);
+        let has_new_leader = self.unanswered.is_some_and(|unanswered| unanswered.leader != leader);
+        if is_answered || has_new_leader {
+            self.unanswered = None;
+        }
         if is_answered || planted!("one-way-link-ready") {
             return false;
         }

@@ -47,12 +47,15 @@ impl RequestTiming {
     }
 }
 
+/// Returns the time that a link may add to a request and its reply.
 pub(super) fn exchange_time(meter: &Meter) -> u64 {
     2 * meter.round_trip() + EXCHANGE_LAGS * meter.peak_lag()
 }
 
+/// Returns the round trip to a distant peer, or zero for a near one.
 fn distance(meter: &Meter) -> u64 {
-    Some(meter.distance()).filter(|distance| *distance >= DISTANT).unwrap_or(0)
+    let round_trip = meter.distance();
+    if round_trip >= DISTANT { round_trip } else { 0 }
 }
 
 impl Links {
@@ -64,29 +67,39 @@ impl Links {
         handicaps: BTreeMap<Slot, u64>,
     ) -> (Timing, RequestTiming) {
         let voters = self.live(now).filter(|(peer, _)| consensus.is_voter(*peer)).map(|(_, meter)| meter);
-        let leader = self.links.get(&consensus.view().leader).map(|link| &link.meter);
-        let leader = leader.filter(|_| consensus.role() == RoleName::Follower);
+        let leader = match self.links.get(&consensus.view().leader) {
+            Some(link) if consensus.role() == RoleName::Follower => Some(&link.meter),
+            _ => None,
+        };
+        let quorum = consensus.config().quorum();
+
         let base = self.options.election;
         // A full queue on the path also drops packets of the express lane.
-        let timeout = |it: &Meter| base.max(ELECTION_ROUND_TRIPS * it.round_trip()) + it.lag().min(base);
-        // A follower waits only for its leader, so a distant third voter does not slow down a failover.
-        let election = leader.map(timeout).or_else(|| voters.clone().map(timeout).max()).unwrap_or(base);
+        let timeout = |meter: &Meter| base.max(ELECTION_ROUND_TRIPS * meter.round_trip()) + meter.lag().min(base);
+        let election = match leader {
+            // A follower waits only for its leader, so a distant third voter does not slow down a failover.
+            Some(leader) => timeout(leader),
+            None => voters.clone().map(timeout).max().unwrap_or(base),
+        };
         self.check_timeout(election);
 
-        let is_congested = voters.clone().any(|it| it.peak_lag() > 0)
-            && voters.clone().filter(|it| it.peak_lag() == 0).count() + 1 < consensus.config().quorum();
+        // This replica counts toward a quorum, without a lag and at a distance of zero.
+        let has_lagging_voter = voters.clone().any(|meter| meter.peak_lag() > 0);
+        let voters_without_lag = voters.clone().filter(|meter| meter.peak_lag() == 0).count() + 1;
+        let is_congested = has_lagging_voter && voters_without_lag < quorum;
         let mut distances: Vec<u64> = voters.map(distance).chain([0]).collect();
         distances.sort_unstable();
-        let to_quorum = distances.get(consensus.config().quorum() - 1).copied().unwrap_or(0);
+        let to_quorum = distances.get(quorum - 1).copied().unwrap_or(0);
+
         let farthest = self.live(now).map(|(_, meter)| distance(meter)).max().unwrap_or(0);
         let window = self.options.window + (farthest / MICROS_PER_BLOCK).min(WINDOW_GROWTH_MAX);
 
         let delays: BTreeMap<Slot, u64> = self.live(now).map(|(peer, meter)| (peer, exchange_time(meter))).collect();
         // The leader's own round trip to a quorum is unknown here, and probably like this replica's.
         let delay = leader.map_or(0, exchange_time) + 2 * to_quorum;
-        let requests =
-            RequestTiming { election, delay, is_congested, distance: leader.map_or(0, distance).max(to_quorum) };
-        let read_pause = (to_quorum > 0).then(|| requests.pause());
+        let to_leader = leader.map_or(0, distance);
+        let requests = RequestTiming { election, delay, is_congested, distance: to_leader.max(to_quorum) };
+        let read_pause = if to_quorum > 0 { Some(requests.pause()) } else { None };
         (Timing { election, window, read_pause, delays, handicaps }, requests)
     }
 
@@ -94,16 +107,19 @@ impl Links {
     /// the faulty ones cannot raise a timeout beyond what a correct voter's link needs.
     pub fn byzantine_timing(&self, now: Moment, config: &Configuration) -> lockstep_bft::Timing {
         let confirmed = |measure: fn(&Meter) -> u64| {
-            let voters = self.live(now).filter(|(peer, _)| config.voter(*peer).is_some());
-            let mut values: Vec<u64> = voters.map(|(_, meter)| measure(meter)).collect();
+            let mut values: Vec<u64> = self.live_voters(now, config).map(|(_, meter)| measure(meter)).collect();
             values.sort_unstable();
             values.into_iter().nth_back(config.liars_max()).unwrap_or(0)
         };
-        let (base, lag) = (self.options.election, confirmed(Meter::peak_lag));
-        let idle = base.max(ELECTION_ROUND_TRIPS * confirmed(Meter::round_trip));
-        let silence = idle + lag.min(base);
+        let lag = confirmed(Meter::peak_lag);
+        let round_trip = confirmed(Meter::round_trip);
+
+        let base = self.options.election;
+        let without_lag = base.max(ELECTION_ROUND_TRIPS * round_trip);
+        let silence = without_lag + lag.min(base);
         self.check_timeout(silence);
-        lockstep_bft::Timing { silence, delay: idle - base + EXCHANGE_LAGS * lag }
+        let delay = without_lag - base + EXCHANGE_LAGS * lag;
+        lockstep_bft::Timing { silence, delay }
     }
 
     /// No peer may shorten the configured timeout, or put off an election without bound.

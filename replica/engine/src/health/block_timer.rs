@@ -8,7 +8,7 @@ const STUCK_AFTER: u64 = 10_000_000;
 
 /// The measurement. It includes the time for which committed blocks wait for anything else, such as the disk.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct BlockTimer {
     applied: Height,
     /// The time since which a block has been waiting and none has finished.
     working_since: Option<Moment>,
@@ -18,18 +18,21 @@ pub(super) struct Pace {
     block_time: u64,
 }
 
-impl Pace {
+impl BlockTimer {
     #[inline]
     pub fn observe(&mut self, now: Moment, committed: Height, applied: Height) {
         if applied != self.applied {
-            self.time += self.working_since.take().map_or(0, |since| now.since(since));
+            if let Some(since) = self.working_since.take() {
+                self.time += now.since(since);
+            }
             self.blocks += applied.above(self.applied);
             self.applied = applied;
         }
-        if committed > applied {
-            self.working_since.get_or_insert(now);
-        } else {
+        let has_work = committed > applied;
+        if !has_work {
             self.working_since = None;
+        } else if self.working_since.is_none() {
+            self.working_since = Some(now);
         }
     }
 
