@@ -87,13 +87,15 @@ impl BlockRepair {
         self.unreadable.retain(|block| block.is_stored_in(chain));
         let lost = self.missing.iter().chain(&self.unreadable);
         let heights: BTreeMap<Digest, Height> = lost.map(|block| (block.hash, block.height)).collect();
-        let steps = self.search.poll(now, &heights.keys().copied().collect(), members);
+        let wanted: BTreeSet<Digest> = heights.keys().copied().collect();
+        let steps = self.search.poll(now, &wanted, members);
         for (peer, hash) in steps.requests {
             out.send(peer, PeerMessage::FetchBlock { height: heights[&hash], hash });
         }
 
-        let not_found = self.awaited(applied).filter(|block| steps.not_found.contains(&block.hash));
-        if let Some(block) = not_found
+        // If no peer has supplied the block that holds the replica up, a snapshot must take its place.
+        if let Some(block) = self.awaited(applied)
+            && steps.not_found.contains(&block.hash)
             && self.snapshot_due.is_none()
         {
             self.snapshot_due = Some((block, now));
@@ -102,8 +104,10 @@ impl BlockRepair {
 
     /// Returns the lost block that keeps the replica from voting, or else from executing.
     fn awaited(&self, applied: Height) -> Option<BlockId> {
-        let next_to_execute = || self.unreadable.iter().copied().find(|block| block.height == applied.next());
-        self.missing.first().copied().or_else(next_to_execute)
+        if let Some(highest_missing) = self.missing.first() {
+            return Some(*highest_missing);
+        }
+        self.unreadable.iter().copied().find(|block| block.height == applied.next())
     }
 
     /// Returns the height of the awaited block if every running peer has been asked for it in vain.
@@ -153,9 +157,16 @@ impl BlockRepair {
     /// Takes a request that may be answered now. The caller must then call [`Self::on_served`].
     #[inline]
     pub fn next_request(&mut self, now: Moment) -> Option<(Slot, BlockId)> {
+        // A peer with an empty queue keeps its entry until its pause is over, or it could evade the rate limit.
         self.requests.retain(|_, requests| !requests.queue.is_empty() || now < requests.next_at);
-        let mut due = self.requests.iter_mut().filter(|(_, requests)| now >= requests.next_at);
-        due.find_map(|(peer, requests)| Some((*peer, requests.queue.pop_front()?)))
+        for (peer, requests) in &mut self.requests {
+            if now >= requests.next_at
+                && let Some(block) = requests.queue.pop_front()
+            {
+                return Some((*peer, block));
+            }
+        }
+        None
     }
 
     /// Counts a reply against the peer's rate.

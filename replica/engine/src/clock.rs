@@ -10,6 +10,15 @@
 //!
 //! Each clock is stored as an *offset*: its time minus the local monotonic time, in milliseconds. Timers and
 //! idempotency keys do not depend on any of this. They use the service clock.
+//!
+//! With three voters, of which two are a quorum, the second filter holds each clock to the median:
+//!
+//! ```text
+//! voter   own offset   offset in use
+//! A                0               0   It is within 750 ms of the median, so it agrees.
+//! B              100             100   It is the median.
+//! C           60,000             100   A and B contradict it, so it adopts the median.
+//! ```
 
 use std::collections::BTreeMap;
 
@@ -63,11 +72,15 @@ pub(crate) struct Clock {
     is_disputed: bool,
 }
 
+/// Returns the offset of a clock that shows `time` at the moment `now`.
 fn offset(now: Moment, time: LogTime) -> i64 {
     // The bound keeps a peer's absurd time from overflowing any difference.
-    time.as_millis().min(1 << 60).cast_signed() - (now.as_micros() / 1_000).cast_signed()
+    let time_ms = time.as_millis().min(1 << 60).cast_signed();
+    let monotonic_ms = (now.as_micros() / 1_000).cast_signed();
+    time_ms - monotonic_ms
 }
 
+/// Returns the time that a clock with this offset shows at the moment `now`.
 fn time(now: Moment, offset: i64) -> LogTime {
     LogTime::from_millis((now.as_micros() / 1_000).saturating_add_signed(offset))
 }
@@ -79,16 +92,24 @@ fn agree(a: i64, b: i64) -> bool {
 impl Clock {
     /// Takes a reading of the local wall clock. Returns the time to report to the peers, if a report is due.
     pub fn poll(&mut self, now: Moment, wall: LogTime, me: Slot, configuration: &Configuration) -> Option<LogTime> {
-        let read = offset(now, wall);
-        match self.step {
-            _ if self.own.is_none_or(|own| agree(own, read)) => (self.own, self.step) = (Some(read), None),
-            Some((step, since)) if agree(step, read) => {
-                if now.since(since) >= STEP_DELAY {
-                    (self.own, self.step, self.report_at) = (Some(read), None, now);
-                }
+        let measured = offset(now, wall);
+        let has_stepped = self.own.is_some_and(|own| !agree(own, measured));
+        if !has_stepped {
+            self.own = Some(measured);
+            self.step = None;
+        } else if let Some((step, since)) = self.step
+            && agree(step, measured)
+        {
+            // The clock has stayed where it stepped to. Once that has lasted, the step counts and is reported at once.
+            if now.since(since) >= STEP_DELAY {
+                self.own = Some(measured);
+                self.step = None;
+                self.report_at = now;
             }
-            _ => self.step = Some((read, now)),
+        } else {
+            self.step = Some((measured, now));
         }
+
         if now < self.report_at {
             return None;
         }
@@ -107,22 +128,30 @@ impl Clock {
         self.compare(now, me, configuration);
     }
 
+    /// Compares the local clock with those of the voters. Decides which offset to use, and whether they support it.
     fn compare(&mut self, now: Moment, me: Slot, configuration: &Configuration) {
-        let (Some(own), quorum) = (self.own, configuration.quorum()) else { return };
+        let quorum = configuration.quorum();
+        let Some(own) = self.own else { return };
         self.peers.retain(|peer, _| configuration.member(*peer).is_some());
-        let clock = |voter: &Slot| if *voter == me { Some((own, now)) } else { self.peers.get(voter).copied() };
-        let mut clocks: Vec<(i64, Moment)> = configuration.voters().keys().filter_map(clock).collect();
+        let clock_of = |voter: &Slot| if *voter == me { Some((own, now)) } else { self.peers.get(voter).copied() };
+        let mut clocks: Vec<(i64, Moment)> = configuration.voters().keys().filter_map(clock_of).collect();
         clocks.sort_unstable();
-        let Some(spare) = clocks.len().checked_sub(quorum) else {
-            (self.adopted, self.is_confirmed, self.is_disputed) = (None, false, false);
+        if clocks.len() < quorum {
+            self.adopted = None;
+            self.is_confirmed = false;
+            self.is_disputed = false;
             return;
-        };
+        }
+
         // A quorum is at or after `earliest`, and a quorum is at or before `latest`.
-        let (earliest, latest) = (clocks[spare].0, clocks[quorum - 1].0);
-        self.adopted = Some(own.max(earliest).min(latest)).filter(|bound| !agree(*bound, own));
+        let (earliest, _) = clocks[clocks.len() - quorum];
+        let (latest, _) = clocks[quorum - 1];
+        let bounded = own.max(earliest).min(latest);
+        self.adopted = if agree(bounded, own) { None } else { Some(bounded) };
         let used = self.adopted.unwrap_or(own);
         self.is_confirmed = used <= earliest + AGREEMENT_MS;
-        clocks.retain(|(_, at)| now.since(*at) <= REPORT_LIFETIME);
+
+        clocks.retain(|(_, reported_at)| now.since(*reported_at) <= REPORT_LIFETIME);
         // Two clocks that agree with a third can differ by twice the margin.
         let supporters = clocks.iter().filter(|(clock, _)| (clock - used).abs() <= 2 * AGREEMENT_MS).count();
         self.is_disputed = clocks.len() >= quorum && supporters < quorum;
@@ -135,8 +164,10 @@ impl Clock {
 
     pub fn status(&self, now: Moment, log_time: LogTime) -> ClockStatus {
         let Some(own) = self.own else { return ClockStatus::default() };
+        let wall = self.step.map_or(own, |(step, _)| step);
+        let used = self.adopted.unwrap_or(own);
         ClockStatus {
-            offset_ms: self.step.map_or(own, |(step, _)| step) - self.adopted.unwrap_or(own),
+            offset_ms: wall - used,
             is_disputed: self.is_disputed,
             log_ahead_ms: log_time.as_millis().saturating_sub(self.read(now).time.as_millis()),
         }

@@ -169,10 +169,11 @@ impl Identity {
         if identity.genesis.is_some() {
             identity.damage.extend(sealed::damage(disk, FILE));
         }
+
         let overflow = || IdentityError::Damaged { reason: "the boot count overflows".to_owned() };
         identity.boot = identity.boot.checked_add(1).ok_or_else(overflow)?;
-        let mut start = Reader::new(Bytes::copy_from_slice(Digest::of(&random).as_bytes()));
-        identity.start = start.u64("start").expect("a digest is longer than 8 bytes");
+        let mut random_digest = Reader::new(Bytes::copy_from_slice(Digest::of(&random).as_bytes()));
+        identity.start = random_digest.u64("start").expect("a digest is longer than 8 bytes");
         identity.store(disk)?;
         Ok(identity)
     }
@@ -254,7 +255,10 @@ impl Identity {
     /// # Errors
     /// Fails on an I/O error.
     pub(crate) fn record_log_created(&self, disk: &impl Disk) -> Result<(), IdentityError> {
-        if self.has_log { Ok(()) } else { Identity { has_log: true, ..self.clone() }.store(disk) }
+        if self.has_log {
+            return Ok(());
+        }
+        Identity { has_log: true, ..self.clone() }.store(disk)
     }
 
     fn store(&self, disk: &impl Disk) -> Result<(), IdentityError> {
@@ -282,7 +286,8 @@ impl Identity {
     /// # Errors
     /// Fails if the bytes are corrupt or in a newer format.
     pub fn read(bytes: Vec<u8>) -> Result<Self, IdentityError> {
-        Self::parse(sealed::open(bytes).map_err(|reason| IdentityError::Damaged { reason: reason.to_owned() })?)
+        let contents = sealed::open(bytes).map_err(|reason| IdentityError::Damaged { reason: reason.to_owned() })?;
+        Self::parse(contents)
     }
 
     fn parse(bytes: Vec<u8>) -> Result<Self, IdentityError> {
@@ -302,12 +307,16 @@ impl Identity {
         let boot = reader.u64("boot counter")?;
         let (genesis, slot) = match reader.u8("genesis flag")? {
             0 => (None, None),
-            1 => (Some(Genesis::decode(reader.bytes("genesis")?)?), Some(Slot::new(reader.u32("slot")?))),
+            1 => {
+                let genesis = Genesis::decode(reader.bytes("genesis")?)?;
+                let slot = Slot::new(reader.u32("slot")?);
+                (Some(genesis), Some(slot))
+            }
             tag => return Err(DecodeError::UnknownTag { what: "genesis flag", tag }),
         };
         let has_log = reader.u8("log flag")? != 0;
-        let retired = reader.bytes("retirement")?;
-        let retired = (!retired.is_empty()).then(|| String::from_utf8_lossy(&retired).into_owned());
+        let reason = reader.bytes("retirement")?;
+        let retired = if reason.is_empty() { None } else { Some(String::from_utf8_lossy(&reason).into_owned()) };
         reader.finish("identity")?;
         Ok(Identity { replica, boot, genesis, slot, has_log, retired, start: 0, damage: Vec::new() })
     }

@@ -31,15 +31,21 @@ pub enum KeyError {
     Unavailable,
 }
 
-/// Loads the key. If the directory has no identity yet, it stores and returns `new` instead.
+/// Loads the key. If the directory has neither a key nor an identity yet, it stores and returns `new` instead.
 ///
 /// # Errors
 /// See [`KeyError`].
 pub fn load_or_create(disk: &impl Disk, new: SecretKey) -> Result<SecretKey, KeyError> {
     let key = match sealed::load(disk, FILE)? {
         Sealed::Intact(seed) => SecretKey::from_seed(seed.try_into().map_err(|_| KeyError::Unavailable)?),
-        _ if sealed::load(disk, identity::FILE)? == Sealed::Missing => new,
-        Sealed::Missing | Sealed::Damaged(_) => return Err(KeyError::Unavailable),
+        Sealed::Missing | Sealed::Damaged(_) => {
+            // The replica id is the digest of the key, so no other key can serve an existing identity.
+            let has_identity = sealed::load(disk, identity::FILE)? != Sealed::Missing;
+            if has_identity {
+                return Err(KeyError::Unavailable);
+            }
+            new
+        }
     };
     // This also repairs a damaged copy.
     sealed::overwrite(disk, FILE, key.seed().into())?;

@@ -1,7 +1,8 @@
 //! Notices that a follower stays behind its leader for so long that clients had better read elsewhere.
 //!
 //! A number of blocks cannot show that: a busy follower applies dozens within milliseconds, and one block can take
-//! seconds on all replicas. The follower therefore notes the leader's head, and measures how long it needs to apply that.
+//! seconds on all replicas. The follower therefore notes the leader's head, and measures how long it needs to apply
+//! that.
 
 use lockstep_consensus::Moment;
 use lockstep_types::Height;
@@ -13,8 +14,11 @@ const CATCH_UP_WAIT: u64 = 1_000_000;
 
 /// Where a follower stands.
 pub(crate) struct Standpoint {
+    /// The leader's head as last reported.
     pub leader_head: Height,
+    /// The height of the last block in the follower's log.
     pub head: Height,
+    /// The height of the last block that the follower has applied.
     pub applied: Height,
     /// The number of unapplied blocks that a slow block or a slow quorum can explain.
     pub usual_lag: u64,
@@ -47,16 +51,26 @@ impl Lag {
     pub fn check(&mut self, now: Moment, standpoint: Option<Standpoint>) {
         self.check_at = now.plus(CHECK_INTERVAL);
         let Some(Standpoint { leader_head, head, applied, usual_lag, arrival_wait }) = standpoint else {
-            (self.goal, self.is_lasting) = (None, false);
+            self.goal = None;
+            self.is_lasting = false;
             return;
         };
-        // A new leader may have a lower head.
-        if self.goal.take_if(|(goal, _)| *goal <= applied || *goal > leader_head).is_some() {
+
+        // The measurement starts again when the goal is reached, or when a new leader has a lower head.
+        if let Some((goal, _)) = self.goal
+            && (goal <= applied || goal > leader_head)
+        {
+            self.goal = None;
             self.is_lasting = false;
         }
-        let (goal, since) = *self.goal.get_or_insert((leader_head, now));
+        let (goal, noted_at) = *self.goal.get_or_insert((leader_head, now));
+
+        let waited = now.since(noted_at);
+        let stays_far_behind = leader_head.above(applied) > usual_lag && waited >= CATCH_UP_WAIT;
+        let is_block_overdue = head < goal && waited >= arrival_wait;
         // The result holds until the goal is reached, although the limits change with the network.
-        self.is_lasting |= (leader_head.above(applied) > usual_lag && now.since(since) >= CATCH_UP_WAIT)
-            || (head < goal && now.since(since) >= arrival_wait);
+        if stays_far_behind || is_block_overdue {
+            self.is_lasting = true;
+        }
     }
 }

@@ -140,40 +140,36 @@ impl PeerMessage {
     #[inline]
     pub fn size(&self) -> usize {
         const FIELDS: usize = 256;
-        FIELDS
-            + match self {
-                PeerMessage::Consensus(Message::Propose { block, .. }) => block.body().len(),
-                PeerMessage::Consensus(Message::Fetched { blocks: Ok(blocks), .. }) => {
-                    blocks.iter().map(|block| FIELDS + block.body().len()).sum()
-                }
-                PeerMessage::Consensus(Message::Timeout { faults, .. }) => 8 * faults.len(),
-                PeerMessage::Consensus(_) => 0,
-                PeerMessage::Forward { command, .. } => command.len(),
-                PeerMessage::ForwardReply {
-                    result:
-                        ForwardResult::Outcome(Outcome::Replied { reply })
-                        | ForwardResult::Recalled(Outcome::Replied { reply }),
-                    ..
-                } => reply.len(),
-                PeerMessage::Chunk { bytes, .. } | PeerMessage::Block { bytes, .. } => {
-                    bytes.as_ref().map_or(0, Bytes::len)
-                }
-                PeerMessage::Snapshots { kept, .. } => 128 * kept.len(),
-                PeerMessage::Offer { kept, agreed } => 128 * (kept.len() + agreed.len()),
-                PeerMessage::PeerRecords(all) => 160 * all.len(),
-                PeerMessage::Digests { digests, .. } => 32 * digests.len(),
-                PeerMessage::Writes { writes, .. } => writes.as_ref().map_or(0, Bytes::len),
-                PeerMessage::ForwardReply { .. }
-                | PeerMessage::ReadIndex { .. }
-                | PeerMessage::ReadIndexReply { .. }
-                | PeerMessage::FetchChunk { .. }
-                | PeerMessage::FetchBlock { .. }
-                | PeerMessage::FetchWrites { .. }
-                | PeerMessage::Clock(_)
-                | PeerMessage::Probe(_)
-                | PeerMessage::Space(_) => 0,
-                PeerMessage::Byzantine(bytes) | PeerMessage::Marker { padding: bytes, .. } => bytes.len(),
+        let payload = match self {
+            PeerMessage::Consensus(Message::Propose { block, .. }) => block.body().len(),
+            PeerMessage::Consensus(Message::Fetched { blocks: Ok(blocks), .. }) => {
+                blocks.iter().map(|block| FIELDS + block.body().len()).sum()
             }
+            PeerMessage::Consensus(Message::Timeout { faults, .. }) => 8 * faults.len(),
+            PeerMessage::Consensus(_) => 0,
+            PeerMessage::Forward { command, .. } => command.len(),
+            PeerMessage::ForwardReply { result, .. } => match result {
+                ForwardResult::Outcome(Outcome::Replied { reply })
+                | ForwardResult::Recalled(Outcome::Replied { reply }) => reply.len(),
+                _ => 0,
+            },
+            PeerMessage::Chunk { bytes, .. } | PeerMessage::Block { bytes, .. } => bytes.as_ref().map_or(0, Bytes::len),
+            PeerMessage::Snapshots { kept, .. } => 128 * kept.len(),
+            PeerMessage::Offer { kept, agreed } => 128 * (kept.len() + agreed.len()),
+            PeerMessage::PeerRecords(records) => 160 * records.len(),
+            PeerMessage::Digests { digests, .. } => 32 * digests.len(),
+            PeerMessage::Writes { writes, .. } => writes.as_ref().map_or(0, Bytes::len),
+            PeerMessage::ReadIndex { .. }
+            | PeerMessage::ReadIndexReply { .. }
+            | PeerMessage::FetchChunk { .. }
+            | PeerMessage::FetchBlock { .. }
+            | PeerMessage::FetchWrites { .. }
+            | PeerMessage::Clock(_)
+            | PeerMessage::Probe(_)
+            | PeerMessage::Space(_) => 0,
+            PeerMessage::Byzantine(bytes) | PeerMessage::Marker { padding: bytes, .. } => bytes.len(),
+        };
+        FIELDS + payload
     }
 }
 
@@ -219,9 +215,16 @@ impl fmt::Display for PeerMessage {
             }
             PeerMessage::Snapshots { kept, wants_reply, wants_snapshot } => {
                 write!(f, "Snapshots")?;
-                kept.iter().try_for_each(|snapshot| write!(f, " {}", snapshot.block))?;
-                f.write_str(if *wants_reply { " wants-reply" } else { "" })?;
-                f.write_str(if *wants_snapshot { " wants-snapshot" } else { "" })
+                for snapshot in kept {
+                    write!(f, " {}", snapshot.block)?;
+                }
+                if *wants_reply {
+                    f.write_str(" wants-reply")?;
+                }
+                if *wants_snapshot {
+                    f.write_str(" wants-snapshot")?;
+                }
+                Ok(())
             }
             PeerMessage::Offer { agreed, .. } => {
                 write!(f, "Offer")?;

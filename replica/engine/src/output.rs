@@ -174,7 +174,9 @@ impl Outbox {
     /// Sends a message of Byzantine consensus. All recipients share one encoding.
     pub fn send_byzantine(&mut self, recipients: &[Slot], message: &lockstep_bft::Message) {
         let encoded = message.encode();
-        recipients.iter().for_each(|to| self.send(*to, PeerMessage::Byzantine(encoded.clone())));
+        for to in recipients {
+            self.send(*to, PeerMessage::Byzantine(encoded.clone()));
+        }
     }
 
     pub fn report_fault(&mut self, from: Slot, fault: Fault) {
@@ -215,13 +217,15 @@ impl Outbox {
 
     /// Reports that a peer's snapshot replaced the state. This supersedes a rebuild since the last poll.
     pub fn report_installed(&mut self, snapshot: SnapshotRef) {
-        (self.output.installed, self.output.rebuilt) = (Some(snapshot), None);
+        self.output.installed = Some(snapshot);
+        self.output.rebuilt = None;
         self.output.applied_before_load = self.output.applied.len();
     }
 
     /// Reports that the state was reset to `height`. This supersedes an installation since the last poll.
     pub fn report_rebuilt(&mut self, height: Height) {
-        (self.output.installed, self.output.rebuilt) = (None, Some(height));
+        self.output.installed = None;
+        self.output.rebuilt = Some(height);
         self.output.applied_before_load = self.output.applied.len();
     }
 

@@ -23,11 +23,17 @@ pub(crate) fn join<A: Send, B>(
     if !disk.allows_threads() {
         return (first(), second());
     }
-    let (joined, second) = thread::scope(|scope| {
-        let (first, second) = (Builder::new().spawn_scoped(scope, &mut first), second());
-        (first.map(|first| first.join().unwrap_or_else(|panic| resume_unwind(panic))), second)
+    let (first_result, second_result) = thread::scope(|scope| {
+        let spawned = Builder::new().spawn_scoped(scope, &mut first);
+        let second_result = second();
+        let first_result = spawned.map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        (first_result, second_result)
     });
-    (joined.unwrap_or_else(|_| first()), second)
+    match first_result {
+        Ok(first_result) => (first_result, second_result),
+        // The thread did not start.
+        Err(_) => (first(), second_result),
+    }
 }
 
 /// Passes the result of `read` for each item to `consume`, in order and up to the first error.
@@ -35,21 +41,33 @@ pub(crate) fn read_ahead<T: Sync, R: Send, E>(
     disk: &impl Disk,
     items: &[T],
     read: impl Fn(&T) -> R + Sync,
-    consume: impl FnMut(R) -> Result<(), E>,
+    mut consume: impl FnMut(R) -> Result<(), E>,
 ) -> Result<(), E> {
     if !disk.allows_threads() || items.len() <= READERS * READERS {
         return items.iter().map(read).try_for_each(consume);
     }
     thread::scope(|scope| {
-        let readers: [_; READERS] = std::array::from_fn(|first| {
-            let ((sender, results), read) = (sync_channel(RESULTS_AHEAD), &read);
-            let run = move || items[first..].iter().step_by(READERS).all(|item| sender.send(read(item)).is_ok());
-            // If the thread does not start, its channel is closed.
+        // The readers take the items in turn, so visiting their channels in turn yields the results in order.
+        let channels: [_; READERS] = std::array::from_fn(|first| {
+            let (sender, results) = sync_channel(RESULTS_AHEAD);
+            let read = &read;
+            let run = move || {
+                for item in items[first..].iter().step_by(READERS) {
+                    // The channel closes when `consume` has failed.
+                    if sender.send(read(item)).is_err() {
+                        return;
+                    }
+                }
+            };
+            // If the thread does not start, its channel is closed, and the loop below reads its items.
             let _ = Builder::new().spawn_scoped(scope, run);
             results
         });
-        let results = items.iter().zip(readers.iter().cycle());
-        results.map(|(item, results)| results.recv().unwrap_or_else(|_| read(item))).try_for_each(consume)
+        for (item, results) in items.iter().zip(channels.iter().cycle()) {
+            let result = results.recv().unwrap_or_else(|_| read(item));
+            consume(result)?;
+        }
+        Ok(())
     })
 }
 

@@ -32,6 +32,7 @@ struct Unproven {
     replies: Replies,
     /// The configuration of the block's epoch.
     configuration: Configuration,
+    /// This replica's signature of the statement, if it has signed.
     own: Option<Signature>,
     wait: Wait,
 }
@@ -64,8 +65,15 @@ pub(crate) struct Receipts {
 
 impl Receipts {
     pub fn new(service: ServiceId, signer: Arc<dyn Signer>, head: Height) -> Self {
-        let (waiting, unproven, statements) = Default::default();
-        Receipts { service, signer, executed: head, waiting, unproven, statements, scan_at: NEVER }
+        Receipts {
+            service,
+            signer,
+            executed: head,
+            waiting: BTreeMap::new(),
+            unproven: BTreeMap::new(),
+            statements: BTreeMap::new(),
+            scan_at: NEVER,
+        }
     }
 
     pub fn waiting(&self) -> usize {
@@ -82,20 +90,25 @@ impl Receipts {
         self.scan_at = self.scan_at.min(now.plus(SCAN_INTERVAL));
     }
 
+    /// If a scan is due, settles for f+1 statements where the quorum is late, and refuses frames past their deadline.
     pub fn poll(&mut self, now: Moment, out: &mut Outbox) {
         if now < self.scan_at {
             return;
         }
+
         let mut overdue = Vec::new();
         for (height, block) in &mut self.unproven {
-            if let Wait::Quorum { until } = &mut block.wait
-                && now >= *until.get_or_insert(now.plus(QUORUM_WAIT))
-            {
+            let Wait::Quorum { until } = &mut block.wait else { continue };
+            let until = *until.get_or_insert(now.plus(QUORUM_WAIT));
+            if now >= until {
                 block.wait = Wait::Over;
                 overdue.push(*height);
             }
         }
-        overdue.into_iter().for_each(|height| self.prove(height, out));
+        for height in overdue {
+            self.prove(height, out);
+        }
+
         for ((_, token), _) in self.waiting.extract_if(.., |_, deadline| now >= *deadline) {
             out.answer_frame(token, Err(FrameRefusal::Deadline));
         }
@@ -104,23 +117,30 @@ impl Receipts {
         self.scan_at = if self.waiting.is_empty() { NEVER } else { now.plus(SCAN_INTERVAL) };
     }
 
+    /// Signs and sends the statement about an executed block. Keeps the replies if a client waits for one of them.
     pub fn on_executed(&mut self, statement: Statement, replies: Replies, bft: &Replica, out: &mut Outbox) {
         let height = statement.height;
         if height <= self.executed {
             return;
         }
         self.executed = height;
+
         let configuration = bft.chain().configuration_above(height.prev());
-        let signs = configuration.voter(bft.me()).is_some() && bft.network_head().above(height) < WINDOW as u64;
-        let own = signs.then(|| statement.sign(self.service, &*self.signer));
-        if let Some(own) = own {
-            out.send_byzantine(&bft.peers(), &Message::Statement(Box::new(own)));
+        let is_voter = configuration.voter(bft.me()).is_some();
+        let mut own = None;
+        // A replica that is catching up signs nothing for blocks that the others have left behind.
+        if is_voter && bft.network_head().above(height) < WINDOW as u64 {
+            let signed = statement.sign(self.service, &*self.signer);
+            out.send_byzantine(&bft.peers(), &Message::Statement(Box::new(signed)));
+            own = Some(signed.signature);
         }
         if is_awaited(&self.waiting, &replies) {
-            let (configuration, own) = (configuration.clone(), own.map(|own| own.signature));
+            let configuration = configuration.clone();
             self.unproven.insert(height, Unproven { statement, replies, configuration, own, wait: Wait::Statements });
             self.prove(height, out);
         }
+
+        // A block that leaves the window gets a last chance, for which f+1 statements are enough.
         if self.unproven.len() > WINDOW
             && let Some((&oldest, block)) = self.unproven.iter_mut().next()
         {
@@ -128,6 +148,8 @@ impl Receipts {
             self.prove(oldest, out);
             self.unproven.remove(&oldest);
         }
+
+        // Statements are of no use below the lowest block that may still need them.
         let lowest = self.unproven.keys().next().copied().unwrap_or(height.next());
         self.statements.retain(|_, statements| {
             *statements = statements.split_off(&lowest);
@@ -135,16 +157,19 @@ impl Receipts {
         });
     }
 
+    /// Records a member's statement, which may complete the proof of a block.
     pub fn on_statement(&mut self, from: Slot, signed: SignedStatement, bft: &Replica, out: &mut Outbox) {
         let height = signed.statement.height;
-        match bft.config().member(from) {
-            None => return,
-            Some(member) if member != signed.signature.signer.replica_id() => {
-                return out.report_fault(from, Fault::WrongSigner);
-            }
-            Some(_) if height <= self.executed && !self.unproven.contains_key(&height) => return,
-            Some(_) => {}
+        let Some(member) = bft.config().member(from) else { return };
+        if member != signed.signature.signer.replica_id() {
+            out.report_fault(from, Fault::WrongSigner);
+            return;
         }
+        let is_needed = height > self.executed || self.unproven.contains_key(&height);
+        if !is_needed {
+            return;
+        }
+
         let statements = self.statements.entry(from).or_default();
         statements.insert(height, signed);
         if statements.len() > WINDOW {
@@ -159,8 +184,10 @@ impl Receipts {
             return;
         };
         let of_voters = self.statements.iter().filter(|(slot, _)| configuration.voter(**slot).is_some());
-        let matching = of_voters.filter_map(|(_, signed)| signed.get(&height)).filter(|it| it.statement == *statement);
-        let mut signatures: Vec<Signature> = own.iter().copied().chain(matching.map(|it| it.signature)).collect();
+        let at_height = of_voters.filter_map(|(_, by_height)| by_height.get(&height));
+        let matching = at_height.filter(|signed| signed.statement == *statement).map(|signed| signed.signature);
+        let mut signatures: Vec<Signature> = own.iter().copied().chain(matching).collect();
+
         let needed = if *wait == Wait::Over { configuration.liars_max() + 1 } else { configuration.quorum() };
         if signatures.len() < needed {
             if *wait == Wait::Statements && signatures.len() > configuration.liars_max() {
@@ -168,11 +195,14 @@ impl Receipts {
             }
             return;
         }
+
         signatures.truncate(needed);
         signatures.sort_unstable_by_key(|signature| signature.signer);
         for (index, frame) in replies.frames().enumerate() {
             for ((_, token), _) in self.waiting.extract_if(clients_of(frame), |_, _| true) {
-                replies.recalled(index).into_iter().for_each(|request| out.mark_recalled(token, request));
+                for request in replies.recalled(index) {
+                    out.mark_recalled(token, request);
+                }
                 out.answer_frame(token, Ok(replies.receipts(index, *statement, &signatures)));
             }
         }
@@ -180,10 +210,12 @@ impl Receipts {
     }
 }
 
+/// Returns the keys of [`Receipts::waiting`] that belong to a frame.
 fn clients_of(frame: Digest) -> std::ops::RangeInclusive<(Digest, Token)> {
     (frame, Token(0))..=(frame, Token(u64::MAX))
 }
 
+/// Returns whether a client waits for any frame of a block.
 fn is_awaited(waiting: &BTreeMap<(Digest, Token), Moment>, replies: &Replies) -> bool {
     replies.frames().any(|frame| waiting.range(clients_of(frame)).next().is_some())
 }

@@ -114,9 +114,12 @@ impl Scrubber {
     fn next_check(&mut self, log: &Log<impl Disk>, snapshots: &Snapshots) -> Option<Check> {
         let progress = self.progress.take();
         let (active, durable_end) = log.durable_end();
-        if self.last.is_none() && progress.is_none() {
+        let is_new_pass = self.last.is_none() && progress.is_none();
+        if is_new_pass {
             self.segments_end = active + 1;
         }
+
+        // The pass continues after its last file. `u64::MAX` skips the segments, and `None` skips the manifests.
         let (next_segment, manifests_above, chunks_above) = match self.last {
             None => (0, Some(Height::ZERO), None),
             Some(CheckTarget::Segment(segment)) => (segment + 1, Some(Height::ZERO), None),
@@ -127,16 +130,17 @@ impl Scrubber {
         if segment < self.segments_end {
             // The partly read segment may have been compacted in the meantime.
             let progress = progress.filter(|check| check.segment() == segment);
-            return Some(Check::Segment { segment, durable_end: (segment == active).then_some(durable_end), progress });
+            let durable_end = if segment == active { Some(durable_end) } else { None };
+            return Some(Check::Segment { segment, durable_end, progress });
         }
         // Checking a manifest can rewrite it, which must not undo its removal by a sweep.
-        let manifests_above = manifests_above.filter(|_| snapshots.is_clean());
-        match manifests_above.and_then(|height| snapshots.catalog().manifest_above(height)) {
-            Some((file, manifest)) => {
-                Some(Check::Manifest { height: manifest.block.height, file, expected: manifest.to_file() })
-            }
-            None => snapshots.catalog().chunk_above(chunks_above).map(Check::Chunk),
+        if let Some(height) = manifests_above
+            && snapshots.is_clean()
+            && let Some((file, manifest)) = snapshots.catalog().manifest_above(height)
+        {
+            return Some(Check::Manifest { height: manifest.block.height, file, expected: manifest.to_file() });
         }
+        snapshots.catalog().chunk_above(chunks_above).map(Check::Chunk)
     }
 
     /// Handles the result of a check. Returns confirmed damage to a snapshot, for the snapshot component to record.
@@ -163,11 +167,16 @@ impl Scrubber {
             CheckTarget::Manifest(height) => snapshots.catalog().has_height(height),
             CheckTarget::Chunk(chunk) => snapshots.catalog().has_intact_chunk(chunk),
         };
-        if is_needed && self.suspect.replace(target) != Some(target) {
+        let is_first_failure = self.suspect != Some(target);
+        if is_needed && is_first_failure {
+            // The pass does not advance, so the next check reads the same file again.
+            self.suspect = Some(target);
             self.next_at = Some(now.plus(RECHECK_DELAY));
             return None;
         }
-        (self.last, self.next_at) = (Some(target), Some(now));
+
+        self.last = Some(target);
+        self.next_at = Some(now);
         if !is_needed {
             return None;
         }
@@ -193,9 +202,11 @@ impl Scrubber {
     }
 
     fn on_check_passed(&mut self, now: Moment, target: CheckTarget, checked: Checked, out: &mut Outbox) {
-        self.next_at = Some(now.plus(checked.bytes * 1_000_000 / BYTES_PER_SECOND));
+        let pause = checked.bytes * 1_000_000 / BYTES_PER_SECOND;
+        self.next_at = Some(now.plus(pause));
         self.progress = checked.progress;
-        if self.progress.is_none() {
+        let is_file_finished = self.progress.is_none();
+        if is_file_finished {
             out.report_damage(checked.repaired);
             self.last = Some(target);
             self.suspect = None;

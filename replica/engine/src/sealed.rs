@@ -44,12 +44,14 @@ pub fn store(disk: &impl Disk, name: &str, bytes: Vec<u8>) -> io::Result<()> {
 /// at most one of the two, and never the only intact one.
 pub fn overwrite(disk: &impl Disk, name: &str, bytes: Vec<u8>) -> io::Result<()> {
     let bytes = seal(bytes);
-    let mut files = [name.to_owned(), copy_of(name)];
+    let copy = copy_of(name);
     // If the copy is not intact, write it first, so that the intact file is not at risk until there are two.
-    if read(disk, &files[1]).is_err() {
-        files.reverse();
+    let is_copy_intact = read(disk, &copy).is_ok();
+    let order = if is_copy_intact { [name, copy.as_str()] } else { [copy.as_str(), name] };
+    for file in order {
+        write_in_place(disk, file, &bytes)?;
     }
-    files.iter().try_for_each(|file| write_in_place(disk, file, &bytes))
+    Ok(())
 }
 
 /// Durably writes one file, in place if the length is unchanged.
@@ -87,19 +89,23 @@ pub fn load(disk: &impl Disk, name: &str) -> io::Result<Sealed> {
         if !files.contains(&file) {
             continue;
         }
-        let read = match disk.read(&file) {
+        let bytes = match disk.read(&file) {
+            Ok(bytes) => bytes,
             // Treat an unreadable file like a corrupt one if there is a copy to fall back on.
             Err(_) if file == name && files.contains(&copy_of(name)) => continue,
-            read => read?,
+            Err(error) => return Err(error),
         };
-        match open(read.clone()) {
-            Ok(bytes) => return Ok(Sealed::Intact(bytes)),
-            Err(reason) => damaged.push((reason, read)),
+        match open(bytes.clone()) {
+            Ok(contents) => return Ok(Sealed::Intact(contents)),
+            Err(reason) => damaged.push((reason, bytes)),
         }
     }
+
     let Some((first_reason, _)) = damaged.first() else { return Ok(Sealed::Missing) };
-    let corrected = damaged.iter().find_map(|(_, bytes)| correct_one_bit(bytes));
-    Ok(corrected.map_or(Sealed::Damaged(first_reason), Sealed::Intact))
+    match damaged.iter().find_map(|(_, bytes)| correct_one_bit(bytes)) {
+        Some(corrected) => Ok(Sealed::Intact(corrected)),
+        None => Ok(Sealed::Damaged(first_reason)),
+    }
 }
 
 /// Returns the contents of a small sealed file that has one flipped bit. It tries each bit in turn.
@@ -118,7 +124,12 @@ fn correct_one_bit(damaged: &[u8]) -> Option<Vec<u8>> {
 /// been lost.
 pub fn remove(disk: &impl Disk, name: &str) -> io::Result<()> {
     let files = disk.list()?;
-    [copy_of(name), name.to_owned()].iter().filter(|file| files.contains(file)).try_for_each(|file| disk.remove(file))
+    for file in [copy_of(name), name.to_owned()] {
+        if files.contains(&file) {
+            disk.remove(&file)?;
+        }
+    }
+    Ok(())
 }
 
 /// Appends the digest of `bytes`.

@@ -4,6 +4,14 @@
 //! the search needs no quorum and no announcement. For each piece it asks one peer after the other. When all have
 //! refused or stayed silent, that *round* has failed, and the next one starts after a pause.
 //!
+//! ```text
+//! time     event            peers   step
+//!   0 ms                    A B     Ask A.
+//! 250 ms   A stays silent   B A     Ask B.
+//! 260 ms   B refuses        B A     The round has failed. Pause for 250 ms.
+//! 510 ms                    B A     Ask B, which has 500 ms in this round.
+//! ```
+//!
 //! The search performs no I/O. Its owner sends the requests and verifies the replies.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -128,7 +136,9 @@ impl Search {
 
     /// Moves on from a peer that has no intact copy of a piece.
     pub fn on_refusal(&mut self, from: Slot, piece: Digest) {
-        if let Some(attempt) = self.pieces.get_mut(&piece).filter(|attempt| attempt.waits_for == Some(from)) {
+        if let Some(attempt) = self.pieces.get_mut(&piece)
+            && attempt.waits_for == Some(from)
+        {
             attempt.waits_for = None;
             attempt.until = Moment::default();
             self.wake();
@@ -173,29 +183,30 @@ impl Search {
         // The piece that has waited longest goes first, so that those without any copy cannot take all the turns.
         due.sort_by_key(|(_, attempt)| attempt.until);
         for (piece, attempt) in due {
-            match self.peers.iter().find(|peer| !attempt.asked.contains(peer)) {
-                Some(_) if in_flight >= IN_FLIGHT => {}
-                Some(peer) => {
-                    attempt.asked.insert(*peer);
-                    attempt.waits_for = Some(*peer);
-                    attempt.until = now.plus(attempt.timeout() + self.network_delay);
-                    in_flight += 1;
-                    steps.requests.push((*peer, *piece));
-                }
-                None => {
-                    attempt.asked.clear();
-                    attempt.until = now.plus(attempt.timeout());
-                    attempt.failed_rounds = attempt.failed_rounds.saturating_add(1);
-                    steps.not_found.push(*piece);
-                }
+            let Some(peer) = self.peers.iter().find(|peer| !attempt.asked.contains(peer)) else {
+                // Every peer has been asked, so the round has failed.
+                attempt.asked.clear();
+                attempt.until = now.plus(attempt.timeout());
+                attempt.failed_rounds = attempt.failed_rounds.saturating_add(1);
+                steps.not_found.push(*piece);
+                continue;
+            };
+            if in_flight < IN_FLIGHT {
+                attempt.asked.insert(*peer);
+                attempt.waits_for = Some(*peer);
+                attempt.until = now.plus(attempt.timeout() + self.network_delay);
+                in_flight += 1;
+                steps.requests.push((*peer, *piece));
             }
         }
+
         // A piece that waits for a place has no timer of its own.
         let timers = self.pieces.values().map(|attempt| attempt.until).filter(|until| *until > now);
         self.due_at = timers.min().unwrap_or(NEVER);
         steps
     }
 
+    /// Stops waiting for the replies that are overdue, and moves their peers to the end of the order.
     fn give_up_on_silent_peers(&mut self, now: Moment) {
         for attempt in self.pieces.values_mut().filter(|attempt| now >= attempt.until) {
             if let Some(silent) = attempt.waits_for.take()

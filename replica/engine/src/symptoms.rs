@@ -51,8 +51,12 @@ impl Observer {
 
     pub fn poll(&mut self, now: Moment, committed: Height, is_waiting: bool, held_since: Option<Moment>) {
         self.held_since = held_since;
-        let unchanged = self.waiting.filter(|(height, _)| *height == committed);
-        self.waiting = is_waiting.then(|| unchanged.unwrap_or((committed, now)));
+        self.waiting = match self.waiting {
+            _ if !is_waiting => None,
+            Some((height, since)) if height == committed => Some((height, since)),
+            // The wait has just begun, or a commit has restarted it.
+            _ => Some((committed, now)),
+        };
     }
 
     pub fn on_applied(&mut self, now: Moment, tables: &Tables, outcomes: &[Outcome]) {
@@ -65,11 +69,14 @@ impl Observer {
 
     pub fn symptoms(&self, now: Moment, tables: Tables) -> Symptoms {
         let stall_after = self.stall_after.saturating_add(self.network_delay);
-        let long_wait = |since: Moment| Some(now.since(since)).filter(|wait| *wait >= stall_after);
+        let long_wait = |since: Moment| {
+            let wait = now.since(since);
+            if wait >= stall_after { Some(wait) } else { None }
+        };
         Symptoms {
             stalled_for: self.waiting.and_then(|(_, since)| long_wait(since)),
             held_for: self.held_since.and_then(long_wait),
-            has_lost_session: self.lost_session_at.is_some_and(|at| now.since(at) < EVICTION_REPORTED_FOR),
+            has_lost_session: self.lost_session_at.is_some_and(|lost_at| now.since(lost_at) < EVICTION_REPORTED_FOR),
             tables: tables.after(now.since(self.applied_at)),
         }
     }

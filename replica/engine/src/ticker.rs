@@ -33,31 +33,50 @@ pub(crate) struct Ticker {
 impl Ticker {
     /// Notes the view that this replica leads, if any, the progress of its log, and whether it holds requests back.
     pub fn observe(&mut self, now: Moment, leads: Option<View>, committed: Height, head: Height, is_holding: bool) {
-        if let Some(((_, since), outage_from)) = self.leading.as_mut().zip(self.outage_from.as_mut()) {
-            (*since, *outage_from) = (since.plus(now.since(*outage_from)), now.max(*outage_from));
+        // An outage must not count, so the start of the interval moves forward by the part that is not deducted yet.
+        if let Some((_, since)) = &mut self.leading
+            && let Some(outage_from) = &mut self.outage_from
+        {
+            let outage = now.since(*outage_from);
+            *since = since.plus(outage);
+            *outage_from = now.max(*outage_from);
         }
-        let has_committed = std::mem::replace(&mut self.committed, committed) != committed;
+
+        let has_committed = self.committed != committed;
+        self.committed = committed;
         if is_holding {
             self.outage_from.get_or_insert(now.plus(TICK_MAX));
         } else if has_committed || head == committed {
-            self.outage_from = (head > committed).then(|| now.plus(TICK_MAX));
+            // Progress ends an outage. The blocks that are still uncommitted start a new wait.
+            self.outage_from = if head > committed { Some(now.plus(TICK_MAX)) } else { None };
         }
-        if self.leading.map(|(view, _)| view) != leads {
-            self.leading = leads.map(|view| (view, if planted!("tick-before-view") { Moment::default() } else { now }));
+
+        let led_before = self.leading.map(|(view, _)| view);
+        if led_before != leads {
+            self.leading = leads.map(|view| {
+                let since = if planted!("tick-before-view") { Moment::default() } else { now };
+                (view, since)
+            });
             self.outage_from = None;
         }
     }
 
     /// Returns the microseconds since the previous proposal, and starts the next interval.
     pub fn take_elapsed(&mut self, now: Moment) -> u64 {
+        // The block that gets this tick starts to wait for its commit.
         self.outage_from.get_or_insert(now.plus(TICK_MAX));
-        self.leading.as_mut().map_or(0, |(_, since)| now.since(std::mem::replace(since, now)))
+        let Some((_, since)) = &mut self.leading else { return 0 };
+        let elapsed = now.since(*since);
+        *since = now;
+        elapsed
     }
 
     /// Returns the time of the next idle tick, given the microseconds that the next timer had left at the last tick.
     pub fn idle_tick_at(&self, next_timer: u64) -> Option<Moment> {
-        let at = self.leading.map(|(_, since)| since.plus(idle_pause(next_timer)));
-        at.filter(|at| self.outage_from.is_none_or(|outage_from| *at <= outage_from))
+        let (_, since) = self.leading?;
+        let tick_at = since.plus(idle_pause(next_timer));
+        let is_in_outage = self.outage_from.is_some_and(|outage_from| tick_at > outage_from);
+        if is_in_outage { None } else { Some(tick_at) }
     }
 }
 
