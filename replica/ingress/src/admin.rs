@@ -28,7 +28,8 @@ impl<'a> Admin<'a> {
         if ingress.settings.is_byzantine() {
             return Err(not_executed(Status::invalid_argument(UNSIGNED_ADMIN_CALL)));
         }
-        ingress.token.authorize(metadata).await.map(|()| Admin(ingress))
+        ingress.token.authorize(metadata).await?;
+        Ok(Admin(ingress))
     }
 
     /// Returns the ingress that has authorized the call.
@@ -57,6 +58,8 @@ impl<'a> Admin<'a> {
 
     /// Makes the leader raise the feature level to one that code needs, and returns whether it could.
     pub async fn raise_level(self, level: FeatureLevel, timeout: Duration) -> Result<bool, Status> {
+        // The leader raises the level only for a command that needs it. An empty answer needs `CLOCKS`, and an empty
+        // report needs `DEADLINES`.
         let empty =
             if level > FeatureLevel::CLOCKS { Control::Report(Vec::new()) } else { Control::Answer(Vec::new()) };
         let without_effect = Operation::Command(Caller::ADMIN.wrap(empty.encode()));

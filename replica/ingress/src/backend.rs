@@ -15,7 +15,7 @@ use lockstep_wire::v1::refusal::Reason;
 use lockstep_wire::{Refusal, limits};
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
 
-use super::gateway::Gateway;
+use super::gateway::{Gateway, not_executed};
 use crate::Ingress;
 use crate::access::Access;
 use crate::call::{Call, CallError};
@@ -62,27 +62,30 @@ impl Backend {
     #[inline]
     pub fn check_service(&self, request: &HeaderMap) -> Result<(), Refusal> {
         let Some(requested) = request.get(limits::SERVICE) else { return Ok(()) };
-        match self.service() {
-            Some(ours) if !ours.as_bytes().eq_ignore_ascii_case(requested.as_bytes()) => {
-                let (ours, requested) = (ours.as_bytes().escape_ascii(), requested.as_bytes().escape_ascii());
-                let message = format!("this address serves service {ours}, not {requested}; check the address");
-                Err(match self {
-                    Backend::Replica(ingress) => ingress.refuse(Reason::WrongService, message),
-                    Backend::Gateway(_) => {
-                        Refusal { reason: Reason::WrongService, message, never_proposed: true, leader: None }
-                    }
-                })
-            }
-            Some(_) => Ok(()),
-            // The replica could join a service before it has read the request.
-            None => self.accepting(None).and_then(|_| self.check_service(request)),
+        let Some(ours) = self.service() else {
+            // The replica could join a service before it has read the request, so the request must not pass unchecked.
+            self.accepting(None)?;
+            return self.check_service(request);
+        };
+        if ours.as_bytes().eq_ignore_ascii_case(requested.as_bytes()) {
+            return Ok(());
         }
+
+        let ours = ours.as_bytes().escape_ascii();
+        let requested = requested.as_bytes().escape_ascii();
+        let message = format!("this address serves service {ours}, not {requested}; check the address");
+        Err(match self {
+            Backend::Replica(ingress) => ingress.refuse(Reason::WrongService, message),
+            Backend::Gateway(_) => not_executed(Reason::WrongService, message),
+        })
     }
 
     /// Adds the id of the service to the headers of a response, once it is known.
     #[inline]
     pub fn name_service(&self, response: &mut HeaderMap) {
-        response.extend(self.service().map(|id| (const { HeaderName::from_static(limits::SERVICE) }, id)));
+        if let Some(id) = self.service() {
+            response.append(const { HeaderName::from_static(limits::SERVICE) }, id);
+        }
     }
 
     fn service(&self) -> Option<HeaderValue> {
@@ -114,8 +117,9 @@ impl Backend {
     pub fn known_openings(&self) -> Arc<Openings> {
         match self {
             Backend::Replica(ingress) => {
-                let known = ingress.running().and_then(|it| Some(it.published.views.borrow().as_ref()?.openings()));
-                known.unwrap_or_default()
+                let Some(running) = ingress.running() else { return Arc::default() };
+                let view = running.published.views.borrow();
+                view.as_ref().map(|view| view.openings()).unwrap_or_default()
             }
             Backend::Gateway(gateway) => gateway.known_openings().0,
         }
@@ -123,15 +127,18 @@ impl Backend {
 
     /// Returns the routes that the active code opens to visitors.
     pub async fn current_openings(&self, timeout: Duration) -> Result<Arc<Openings>, CallError> {
-        let (openings, has_code) = match self {
+        match self {
             Backend::Replica(ingress) => {
                 let running = ingress.check_accepting(None).map_err(CallError::Refused)?;
                 let view = ingress.current_view(timeout).await.map_err(CallError::Refused)?;
-                (view.openings(), !running.runs_code() || view.status().deployment.active.is_some())
+                let lacks_code = running.runs_code() && view.status().deployment.active.is_none();
+                if lacks_code {
+                    return Err(CallError::Failed(FailureCode::NoCode.into()));
+                }
+                Ok(view.openings())
             }
-            Backend::Gateway(gateway) => (gateway.current_openings(timeout).await?, true),
-        };
-        if has_code { Ok(openings) } else { Err(CallError::Failed(FailureCode::NoCode.into())) }
+            Backend::Gateway(gateway) => gateway.current_openings(timeout).await,
+        }
     }
 
     /// Starts a stream of events. Its first batch is empty, and its last item is an error.
@@ -147,7 +154,8 @@ impl Backend {
         }
         match self {
             Backend::Replica(ingress) => {
-                Ok(Watch::start(ingress, access, account, after, prefix).await?.into_stream().boxed())
+                let watch = Watch::start(ingress, access, account, after, prefix).await?;
+                Ok(watch.into_stream().boxed())
             }
             Backend::Gateway(gateway) => gateway.watch(after, prefix).await,
         }

@@ -78,7 +78,8 @@ impl Call<'_> {
     pub async fn write(&self, key: Option<Bytes>, body: Bytes, is_replayed: &mut bool) -> Result<Bytes, CallError> {
         self.check(&body)?;
         self.access.check_write(&body)?;
-        let (has_key, started) = (key.is_some(), Instant::now());
+        let has_key = key.is_some();
+        let started = Instant::now();
         let command = match key {
             Some(key) => Command::Idempotent { key: self.access.idempotency_key(key)?, body }.encode(),
             None => Command::Plain { body }.encode(),
@@ -127,7 +128,8 @@ impl Call<'_> {
         for retry in 0..BUSY_RETRIES {
             // The attempt needs time too. If it timed out, a definite failure would become an unknown outcome.
             let pause = BUSY_PAUSE * (1 << retry);
-            if started.elapsed() + pause >= self.timeout / 2 || self.ingress.stage() >= Stage::Draining {
+            let is_too_late = started.elapsed() + pause >= self.timeout / 2;
+            if is_too_late || self.ingress.stage() >= Stage::Draining {
                 break;
             }
             sleep(pause).await;
@@ -145,6 +147,7 @@ impl Call<'_> {
         Err(CallError::Failed(Failure { code: FailureCode::Busy, detail }))
     }
 
+    /// Makes the checks that reads and writes have in common.
     fn check(&self, body: &[u8]) -> Result<(), CallError> {
         self.ingress.check_accepting(None).map_err(CallError::Refused)?;
         if self.ingress.is_reserved(body) {
@@ -160,9 +163,9 @@ impl Call<'_> {
         is_replayed: &mut bool,
     ) -> Result<Bytes, CallError> {
         let operation = self.access.attribute(self.ingress, self.account, operation);
-        let outcome;
-        (outcome, *is_replayed) = (self.ingress.submit_marked(self.account, operation, timeout, self.request_id).await)
-            .map_err(CallError::Refused)?;
+        let submitted = self.ingress.submit_marked(self.account, operation, timeout, self.request_id).await;
+        let (outcome, is_recalled) = submitted.map_err(CallError::Refused)?;
+        *is_replayed = is_recalled;
         match outcome {
             Outcome::Replied { reply } => Ok(reply),
             Outcome::Failed { failure } => Err(CallError::Failed(failure)),

@@ -40,29 +40,40 @@ impl Call<'_> {
     /// Executes an encoded control request or inquiry. It is not held back by a restore, which needs the destinations
     /// before its first call.
     pub async fn control(&self, request: &[u8], metadata: &MetadataMap) -> Result<Result<Bytes, Failure>, Status> {
-        let invalid = |reason: String| not_executed(Status::invalid_argument(reason));
         if self.ingress.settings.is_byzantine() {
             return Err(invalid(UNSIGNED_REQUEST.to_owned()));
         }
         if Inquiry::matches(request) {
             let inquiry = Inquiry::decode(request).map_err(|error| invalid(error.to_string()))?;
-            let caller = self.authenticate(inquiry.authority(), metadata).await?;
-            let view = self.ingress.current_view(self.timeout).await.map_err(status)?;
-            authorize(&view, &caller, inquiry.authority())?;
-            if let Inquiry::Inspect(inspection) = inquiry {
-                return self.inspect(inspection).await;
-            }
-            let read = || {
-                ready(self.ingress.reading(|| view.inquire(&inquiry)).map_err(status).map(|reply| {
-                    let bytes = reply.as_ref().map_or(0, Bytes::len);
-                    (reply, bytes)
-                }))
-            };
-            return self.account.read_in_turn(read).await;
+            self.inquire(inquiry, metadata).await
+        } else {
+            let control = Control::decode(request).map_err(|error| invalid(error.to_string()))?;
+            self.commit(control, metadata).await
         }
+    }
 
-        let control = Control::decode(request).map_err(|error| invalid(error.to_string()))?;
-        let (running, needed) = (self.ingress.for_admin()?, control.authority());
+    /// Answers an inquiry from the current state, without the log.
+    async fn inquire(&self, inquiry: Inquiry, metadata: &MetadataMap) -> Result<Result<Bytes, Failure>, Status> {
+        let caller = self.authenticate(inquiry.authority(), metadata).await?;
+        let view = self.ingress.current_view(self.timeout).await.map_err(status)?;
+        authorize(&view, &caller, inquiry.authority())?;
+        if let Inquiry::Inspect(inspection) = inquiry {
+            return self.inspect(inspection).await;
+        }
+        let read = || {
+            let reply = self.ingress.reading(|| view.inquire(&inquiry)).map_err(status);
+            ready(reply.map(|reply| {
+                let bytes = reply.as_ref().map_or(0, Bytes::len);
+                (reply, bytes)
+            }))
+        };
+        self.account.read_in_turn(read).await
+    }
+
+    /// Executes a control request through the log.
+    async fn commit(&self, control: Control, metadata: &MetadataMap) -> Result<Result<Bytes, Failure>, Status> {
+        let running = self.ingress.for_admin()?;
+        let needed = control.authority();
         let caller = self.authenticate(needed, metadata).await?;
         if !running.runs_code() && control.needs_code() {
             return Err(invalid(
@@ -72,14 +83,22 @@ impl Call<'_> {
         if !running.runs_code() && matches!(control, Control::ForgetSender(_)) {
             // Only a sender shows that the service already has the feature level for this request.
             let view = self.ingress.current_view(self.timeout).await.map_err(status)?;
-            if self.ingress.reading(|| view.outbox_status()).map_err(status)?.senders.is_empty() {
-                return authorize(&view, &caller, needed).map(|()| Ok(Bytes::from_static(&[0])));
+            let has_no_senders = self.ingress.reading(|| view.outbox_status()).map_err(status)?.senders.is_empty();
+            if has_no_senders {
+                authorize(&view, &caller, needed)?;
+                // The executor would give the same reply: the byte 0 says that nothing is kept for the sender.
+                return Ok(Ok(Bytes::from_static(&[0])));
             }
         }
+
         // The executor decides. This check keeps others out of the log, where they could raise the feature level.
-        if running.published.view().is_none_or(|view| view.authority(&caller) < needed) {
-            authorize(&self.ingress.current_view(self.timeout).await.map_err(status)?, &caller, needed)?;
+        let seems_authorized = running.published.view().is_some_and(|view| view.authority(&caller) >= needed);
+        if !seems_authorized {
+            // The published view may lag, so only a current one can deny the caller.
+            let view = self.ingress.current_view(self.timeout).await.map_err(status)?;
+            authorize(&view, &caller, needed)?;
         }
+
         let command = Operation::Command(caller.wrap(control.encode()));
         match self.ingress.submit(self.account, command, self.timeout, self.request_id).await.map_err(status)? {
             Outcome::Replied { reply } => Ok(Ok(reply)),
@@ -108,6 +127,10 @@ impl Call<'_> {
             None => self.ingress.token.authorize(metadata).await.map(|()| Caller::ADMIN),
         }
     }
+}
+
+fn invalid(reason: String) -> Status {
+    not_executed(Status::invalid_argument(reason))
 }
 
 fn authorize(view: &MachineView, caller: &Caller, needed: Authority) -> Result<(), Status> {

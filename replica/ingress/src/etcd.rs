@@ -1,8 +1,8 @@
 //! Submits the requests of etcd's clients, and executes each write exactly once.
 //!
 //! etcd's API has no request ids, so its clients cannot retry a write. The replica that receives a write therefore acts
-//! as a Lockstep client: it submits the write in a session of its own, and repeats it until it has the outcome. A change
-//! of leader is then a pause. One task drives all sessions, and opens another when their windows are full.
+//! as a Lockstep client: it submits the write in a session of its own, and repeats it until it has the outcome. A
+//! change of leader is then a pause. One task drives all sessions, and opens another when their windows are full.
 //!
 //! A session executes its writes in order. A leader with a full disk declines puts and admits deletes and renewals, so
 //! these two kinds never share a session. One client's put would otherwise expire the leases of the others.
@@ -52,10 +52,11 @@ pub struct EtcdRequests {
 struct Write {
     request: Authorized,
     deadline: Micros,
-    caller: Caller,
+    waiter: Waiter,
 }
 
-struct Caller {
+/// The call that waits for the outcome of a write.
+struct Waiter {
     reply: oneshot::Sender<Outcome>,
     /// A write outlives a cancelled call.
     _charge: Charge,
@@ -71,8 +72,9 @@ impl EtcdRequests {
             ingress: Arc::clone(ingress),
             sink: Arc::new(sink),
             sessions: Vec::new(),
-            lanes: Default::default(),
-            callers: HashMap::new(),
+            ordinary: SessionGroup::default(),
+            freeing: SessionGroup::default(),
+            waiters: HashMap::new(),
             next_ticket: 0,
             outgoing: Vec::new(),
             outgoing_bytes: 0,
@@ -100,10 +102,11 @@ impl EtcdRequests {
         within: Duration,
     ) -> Result<Outcome, lockstep_wire::Refusal> {
         self.ingress.check_accepting(None)?;
-        let (bytes, deadline) = (REQUEST_OVERHEAD + request.body.len(), self.ingress.clock.after(within));
+        let bytes = REQUEST_OVERHEAD + request.body.len();
+        let deadline = self.ingress.clock.after(within);
         let _charge = self.ingress.wait(account, Pool::Pending, bytes, deadline).await?;
         let (reply, outcome) = oneshot::channel();
-        let write = Write { request, deadline: deadline.as_micros(), caller: Caller { reply, _charge } };
+        let write = Write { request, deadline: deadline.as_micros(), waiter: Waiter { reply, _charge } };
         self.writes.send(write).map_err(|_| self.ingress.stopping())?;
         Ok(outcome.await.expect("the task answers every write, and runs while it has a handle"))
     }
@@ -111,21 +114,30 @@ impl EtcdRequests {
 
 /// The sessions for one kind of write.
 #[derive(Default)]
-struct Lane {
+struct SessionGroup {
     /// Indexes of the driver's sessions.
     sessions: Vec<usize>,
-    /// The number of those that are known to have no room for the current batch of writes.
+    /// The number of those, from the first, that are known to have no room for the current batch of writes.
     full: usize,
 }
 
+/// A session and its timer.
+struct DrivenSession {
+    session: Session,
+    /// The time at which the session needs a tick, or `Micros::MAX` if it needs none.
+    wake_at: Micros,
+}
+
+/// The task that drives all sessions.
 struct Driver {
     ingress: Arc<Ingress>,
     sink: Arc<Sink>,
-    /// The sessions, each with the time at which it needs a tick.
-    sessions: Vec<(Session, Micros)>,
-    /// The lane of ordinary writes, and that of those which may free space.
-    lanes: [Lane; 2],
-    callers: HashMap<Ticket, Caller>,
+    sessions: Vec<DrivenSession>,
+    /// The sessions for ordinary writes.
+    ordinary: SessionGroup,
+    /// The sessions for writes that may free space.
+    freeing: SessionGroup,
+    waiters: HashMap<Ticket, Waiter>,
     next_ticket: u64,
     /// The requests for the core thread, and their size.
     outgoing: Vec<ClientRequest>,
@@ -140,7 +152,8 @@ impl Driver {
     ) {
         let mut writes = Vec::new();
         loop {
-            let wake_at = self.sessions.iter().map(|(_, wake_at)| *wake_at).min().filter(|at| *at != Micros::MAX);
+            let earliest = self.sessions.iter().map(|driven| driven.wake_at).min();
+            let wake_at = earliest.filter(|wake_at| *wake_at != Micros::MAX);
             let alarm = self.ingress.clock.instant(lockstep_consensus::Moment::from_micros(wake_at.unwrap_or(0)));
             tokio::select! {
                 biased;
@@ -148,17 +161,24 @@ impl Driver {
                 count = queue.recv_many(&mut writes, 1024) => if count == 0 { return },
                 () = sleep_until(alarm.into()), if wake_at.is_some() => {}
             }
+
             let now = self.now();
-            self.lanes.iter_mut().for_each(|lane| lane.full = 0);
-            writes.drain(..).for_each(|write| self.submit(now, write));
+            // Answers may have made room in any session since the last batch.
+            self.ordinary.full = 0;
+            self.freeing.full = 0;
+            for write in writes.drain(..) {
+                self.submit(now, write);
+            }
             for index in 0..self.sessions.len() {
-                if self.sessions[index].1 <= now {
-                    self.sessions[index].1 = Micros::MAX;
+                if self.sessions[index].wake_at <= now {
+                    self.sessions[index].wake_at = Micros::MAX;
                     self.step(now, index, Input::Tick);
                 }
             }
+
             if !self.outgoing.is_empty() {
-                let (requests, bytes) = (std::mem::take(&mut self.outgoing), std::mem::take(&mut self.outgoing_bytes));
+                let requests = std::mem::take(&mut self.outgoing);
+                let bytes = std::mem::take(&mut self.outgoing_bytes);
                 // If the core has stopped, the writes end at their deadlines or with the process.
                 let _ = self.ingress.queue.requests(requests, bytes).await;
             }
@@ -169,68 +189,84 @@ impl Driver {
         self.ingress.clock.now().as_micros()
     }
 
-    fn submit(&mut self, now: Micros, Write { request, deadline, caller }: Write) {
-        let (index, body) = (self.choose_session(now, request.may_free_space), request.body);
+    fn submit(&mut self, now: Micros, Write { request, deadline, waiter }: Write) {
+        let index = self.choose_session(now, request.may_free_space);
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
-        self.callers.insert(ticket, caller);
-        self.step(now, index, Input::Submit { ticket, body, deadline });
+        self.waiters.insert(ticket, waiter);
+        self.step(now, index, Input::Submit { ticket, body: request.body, deadline });
     }
 
     /// Returns the first session that has room in its window, or else a new one, or else the least busy one.
     fn choose_session(&mut self, now: Micros, may_free_space: bool) -> usize {
-        let lane = &mut self.lanes[usize::from(may_free_space)];
-        let load = |index: &usize| self.sessions[*index].0.pending() + self.sessions[*index].0.resolving();
-        lane.full +=
-            lane.sessions[lane.full..].iter().take_while(|index| load(index) >= SESSION_WINDOW as usize).count();
-        if let Some(index) = lane.sessions.get(lane.full) {
-            return *index;
+        let group = if may_free_space { &mut self.freeing } else { &mut self.ordinary };
+        let load = |index: &usize| {
+            let session = &self.sessions[*index].session;
+            session.pending() + session.resolving()
+        };
+        while let Some(index) = group.sessions.get(group.full) {
+            if load(index) < SESSION_WINDOW as usize {
+                return *index;
+            }
+            group.full += 1;
         }
-        if lane.sessions.len() == SESSIONS_MAX {
-            return lane.sessions.iter().copied().min_by_key(load).unwrap_or(0);
+        if group.sessions.len() == SESSIONS_MAX {
+            return group.sessions.iter().copied().min_by_key(load).unwrap_or(0);
         }
-        let count = self.sessions.len();
-        lane.sessions.push(count);
+
+        let index = self.sessions.len();
+        group.sessions.push(index);
         let options = Options {
             attempt_timeout: ATTEMPT_TIMEOUT,
             backoff_max: BACKOFF_MAX,
             cooldown: 0,
             ..Options::new(rand::random())
         };
-        self.sessions.push((Session::new(options), Micros::MAX));
-        self.step(now, count, Input::Targets(vec![THIS_REPLICA]));
-        count
+        self.sessions.push(DrivenSession { session: Session::new(options), wake_at: Micros::MAX });
+        self.step(now, index, Input::Targets(vec![THIS_REPLICA]));
+        index
     }
 
     fn on_answers(&mut self, answers: Vec<(u64, engine::Answer)>) {
         let now = self.now();
         for (id, answer) in answers {
-            let (index, attempt) = ((id >> ATTEMPT_BITS) as usize, AttemptId(id & ((1 << ATTEMPT_BITS) - 1)));
+            let index = (id >> ATTEMPT_BITS) as usize;
+            let attempt = AttemptId(id & ((1 << ATTEMPT_BITS) - 1));
             let lacks_leader = matches!(answer, engine::Answer::Refused(engine::Refusal::NoLeader { .. }));
             self.step(now, index, Input::Answered { id: attempt, answer: session_answer(answer) });
+            // A removed replica will not find a leader again, so its writes need not wait for their deadlines.
             if lacks_leader && self.ingress.running().is_some_and(Running::is_removed) {
                 self.step(now, index, Input::Expire);
             }
         }
     }
 
+    /// Passes an input to the session at `index`, and carries out its actions.
     fn step(&mut self, now: Micros, index: usize, input: Input) {
         let mut unknown = Vec::new();
-        for action in self.sessions[index].0.step(now, input) {
+        for action in self.sessions[index].session.step(now, input) {
             match action {
                 Action::Send { id, timeout, operation, .. } => {
-                    self.send((index as u64) << ATTEMPT_BITS | id.0, now.saturating_add(timeout), operation)
+                    let request_id = ((index as u64) << ATTEMPT_BITS) | id.0;
+                    self.send(request_id, now.saturating_add(timeout), operation);
                 }
                 Action::Complete { ticket, outcome } => {
-                    unknown.extend(matches!(outcome, Outcome::Unknown { .. }).then_some(ticket));
-                    // The client may have gone away.
-                    self.callers.remove(&ticket).map(|caller| caller.reply.send(outcome));
+                    if matches!(outcome, Outcome::Unknown { .. }) {
+                        unknown.push(ticket);
+                    }
+                    if let Some(waiter) = self.waiters.remove(&ticket) {
+                        // The client may have gone away.
+                        let _ = waiter.reply.send(outcome);
+                    }
                 }
-                Action::WakeAt(at) => self.sessions[index].1 = at,
+                Action::WakeAt(wake_at) => self.sessions[index].wake_at = wake_at,
                 Action::Closed => {}
             }
         }
-        unknown.into_iter().for_each(|ticket| self.step(now, index, Input::Forget { ticket }));
+        // etcd's clients cannot ask for an unknown outcome later, so the session need not keep it.
+        for ticket in unknown {
+            self.step(now, index, Input::Forget { ticket });
+        }
     }
 
     fn send(&mut self, id: u64, deadline: Micros, operation: Operation) {
@@ -245,6 +281,7 @@ impl Driver {
     }
 }
 
+/// Converts the engine's answer to the form that a session takes.
 fn session_answer(answer: engine::Answer) -> Answer {
     let refused = |kind, never_proposed| Answer::Refused(Refusal { kind, never_proposed, leader: None });
     match answer {

@@ -64,7 +64,10 @@ pub fn serve(
     });
     let writer =
         Writer { answers, history, ended: Some(ended), slots, sending: 0, ready: VecDeque::new(), _open: open };
-    Ok(Box::pin(futures::stream::unfold(writer, |mut writer| async move { Some((writer.next().await?, writer)) })))
+    Ok(Box::pin(futures::stream::unfold(writer, |mut writer| async move {
+        let response = writer.next().await?;
+        Some((response, writer))
+    })))
 }
 
 impl Ingress {
@@ -89,6 +92,7 @@ struct Reader {
     account: Account,
     sink: Arc<FrameSink>,
     slots: Arc<Slots>,
+    /// One permit for each byte of frames that may wait for a block.
     pending: Arc<Semaphore>,
     /// The frames that have not been queued for the core thread yet.
     batch: Vec<ClientFrame>,
@@ -99,8 +103,10 @@ impl Reader {
     /// are still answered.
     async fn read(mut self, requests: Messages) -> Result<(), Status> {
         let next = |mut requests: Messages| async move {
-            Ok::<_, Status>(requests.next().await?.map(|message| (message, requests)))
+            let message = requests.next().await?;
+            Ok::<_, Status>(message.map(|message| (message, requests)))
         };
+        // A batch has the frames that have already arrived, so it never waits to fill up.
         let mut batches = pin!(futures::stream::try_unfold(requests, next).ready_chunks(BATCH_FRAMES));
         let mut draining = pin!(self.ingress.reached(Stage::Draining));
         loop {
@@ -110,7 +116,8 @@ impl Reader {
                 () = &mut draining => return Err(CoreStopped.into()),
             };
             let Some(batch) = batch else { return Ok(()) };
-            self.take(batch.into_iter().collect::<Result<_, _>>()?).await?;
+            let messages: Vec<Message> = batch.into_iter().collect::<Result<_, _>>()?;
+            self.take(messages).await?;
         }
     }
 
@@ -122,7 +129,9 @@ impl Reader {
         let deadlines: Vec<Moment> = requests.iter().map(deadline).collect();
         let frames = self.verify(&requests).await;
         for ((request, deadline), frame) in requests.iter().zip(deadlines).zip(frames) {
-            let (id, slots) = (request.id, 1 + frame.as_ref().map_or(0, |frame| frame.requests().len()));
+            let id = request.id;
+            let request_count = frame.as_ref().map_or(0, |frame| frame.requests().len());
+            let slots = 1 + request_count;
             self.take_slots(slots).await?;
             match frame {
                 Ok(frame) => {
@@ -140,20 +149,26 @@ impl Reader {
         self.flush().await
     }
 
+    /// Returns each request's verified frame, or the reason why the request is refused.
     async fn verify(&self, requests: &[SubmitRequest]) -> Vec<Result<Verified<Frame>, Hint>> {
         let refuse_all = |hint: Hint| requests.iter().map(|_| Err(hint)).collect();
-        let running = self.ingress.running().filter(|_| !self.ingress.replica.has_lost_key());
-        let Some(running) = running else { return refuse_all(Hint::Unavailable) };
+        let Some(running) = self.ingress.running() else { return refuse_all(Hint::Unavailable) };
+        if self.ingress.replica.has_lost_key() {
+            return refuse_all(Hint::Unavailable);
+        }
         let Some(verifier) = &running.frame_verifier else { return refuse_all(Hint::WrongService) };
+
         let is_ours = |request: &SubmitRequest| request.service_id[..] == running.genesis.service.as_bytes()[..];
         // An empty frame costs nothing, and keeps the results in line with the requests.
         let frame = |request: &SubmitRequest| if is_ours(request) { request.frame.clone() } else { Bytes::new() };
         let frames = verifier.verify(&self.account, requests.iter().map(frame).collect()).await;
-        let hint = |request| if is_ours(request) { Hint::Invalid } else { Hint::WrongService };
+
         let is_restoring = restoring::is_restoring(&self.ingress, running);
         let admit = |(request, frame): (_, Option<Verified<Frame>>)| match frame {
             Some(frame) if is_restoring && restoring::uses_machine(&frame) => Err(Hint::Unavailable),
-            frame => frame.ok_or_else(|| hint(request)),
+            Some(frame) => Ok(frame),
+            None if is_ours(request) => Err(Hint::Invalid),
+            None => Err(Hint::WrongService),
         };
         requests.iter().zip(frames).map(admit).collect()
     }
@@ -170,7 +185,9 @@ impl Reader {
         Ok(())
     }
 
+    /// Waits until the stream's pending bytes leave room for a frame.
     async fn take_bytes(&mut self, bytes: usize) -> Result<OwnedSemaphorePermit, Status> {
+        // Flush before waiting, because the frames that hold the permits may belong to this batch.
         if self.pending.available_permits() < bytes {
             self.flush().await?;
         }
@@ -178,6 +195,7 @@ impl Reader {
         Ok(Arc::clone(&self.pending).acquire_many_owned(bytes).await.expect("the semaphore is never closed"))
     }
 
+    /// Queues the batch for the core thread.
     async fn flush(&mut self) -> Result<(), Status> {
         if self.batch.is_empty() {
             return Ok(());
@@ -211,8 +229,10 @@ impl Writer {
             };
             // The channel closes once the reader has ended and all frames are answered.
             let Some(FrameAnswer { id, slots, result, mut recalled }) = answer else {
-                return self.ended.take()?.await.ok().map(Err);
+                let status = self.ended.take()?.await.ok()?;
+                return Some(Err(status));
             };
+            // Only the first response of a frame carries the recalled indices.
             let mut response =
                 |answer| SubmitResponse { id, result: Some(answer), recalled: std::mem::take(&mut recalled) };
             match result {

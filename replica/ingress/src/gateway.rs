@@ -55,14 +55,14 @@ impl Gateway {
     /// machine that this release knows.
     pub fn new(client: Client) -> Option<Self> {
         let genesis = client.signed_admin()?.genesis().clone();
-        let (watchers, stage) = (Arc::new(Semaphore::new(WATCHERS_MAX)), watch::Sender::new(Stage::Up));
+        let machine = genesis.machine.parse().ok()?;
         Some(Gateway {
             client,
-            machine: genesis.machine.parse().ok()?,
             genesis,
-            watchers,
+            machine,
+            watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
             openings: Arc::default(),
-            stage,
+            stage: watch::Sender::new(Stage::Up),
         })
     }
 
@@ -120,13 +120,13 @@ impl Gateway {
     /// Returns the state machine, unless `requested` names another service.
     pub fn accepting(&self, requested: Option<ServiceId>) -> Result<MachineKind, Refusal> {
         let ours = self.genesis.service;
-        match requested.filter(|requested| *requested != ours) {
-            None => Ok(self.machine),
-            Some(requested) => Err(not_executed(
-                Reason::WrongService,
-                format!("this gateway serves service {ours}, not {requested}; check the address"),
-            )),
+        if let Some(requested) = requested
+            && requested != ours
+        {
+            let message = format!("this gateway serves service {ours}, not {requested}; check the address");
+            return Err(not_executed(Reason::WrongService, message));
         }
+        Ok(self.machine)
     }
 
     /// Answers a linearizable query.
@@ -144,8 +144,12 @@ impl Gateway {
 
     /// Like [`Self::read`], but keeps a visitor's query to a closed route out of the log.
     pub(crate) async fn read_open(&self, caller: &Caller, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
-        if caller.role().is_visitor() && self.known_openings().0.admit(caller, Kind::Query, &body).is_err() {
-            self.current_openings(timeout).await?.admit(caller, Kind::Query, &body).map_err(CallError::Failed)?;
+        let seems_closed =
+            caller.role().is_visitor() && self.known_openings().0.admit(caller, Kind::Query, &body).is_err();
+        if seems_closed {
+            // The known routes may be outdated, so only the current ones can refuse the query.
+            let openings = self.current_openings(timeout).await?;
+            openings.admit(caller, Kind::Query, &body).map_err(CallError::Failed)?;
         }
         self.read(caller, body, timeout).await
     }
@@ -164,16 +168,20 @@ impl Gateway {
         self.openings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Returns the open routes. It reads them again unless the last copy is younger than [`OPENINGS_AGE_MAX`].
     pub(crate) async fn current_openings(&self, timeout: Duration) -> Result<Arc<Openings>, CallError> {
-        let ((known, read_at), now) = (self.known_openings(), Instant::now());
+        let (known, read_at) = self.known_openings();
+        let now = Instant::now();
         if read_at.is_some_and(|read_at| now - read_at < OPENINGS_AGE_MAX) {
             return Ok(known);
         }
-        let openings = Arc::new(Openings::parse(&self.description(&Caller::GUEST, timeout).await?));
+        let description = self.description(&Caller::GUEST, timeout).await?;
+        let openings = Arc::new(Openings::parse(&description));
         *self.openings.lock().unwrap_or_else(PoisonError::into_inner) = (Arc::clone(&openings), Some(now));
         Ok(openings)
     }
 
+    /// Reads the number of the last call. Returns `None` after any error.
     pub(crate) fn sequence(&self, timeout: Duration) -> BoxFuture<'_, Option<u64>> {
         Box::pin(async move { self.client.with_timeout(timeout).machine().sequence().await.ok() })
     }
@@ -203,6 +211,7 @@ impl Gateway {
         })
     }
 
+    /// Starts a stream of events. Its first batch is empty, and its last item is an error.
     pub(crate) fn watch(
         &self,
         after: Option<u64>,
@@ -213,28 +222,42 @@ impl Gateway {
                 let message = format!("this gateway has reached its limit of {WATCHERS_MAX} event streams");
                 WatchError::Refused(not_executed(Reason::Overloaded, message))
             })?;
-            let options = after.into_iter().fold(WatchOptions::default().topic_prefix(prefix), WatchOptions::after);
+            let mut options = WatchOptions::default().topic_prefix(prefix);
+            if let Some(after) = after {
+                options = options.after(after);
+            }
             let watch = match self.client.with_timeout(EVENTS_TIMEOUT).machine().watch(options).await {
                 Ok(watch) => watch,
                 Err(error @ ClientWatchError::Refused { .. }) => {
-                    return Err(match after.zip(self.machine_status().await.ok().map(|status| status.last_event)) {
-                        Some((after, newest)) if after > newest => WatchError::BeyondNewest { after, newest },
+                    // The status shows whether the cause is a position that does not exist.
+                    let newest = self.machine_status().await.ok().map(|status| status.last_event);
+                    return Err(match (after, newest) {
+                        (Some(after), Some(newest)) if after > newest => WatchError::BeyondNewest { after, newest },
                         _ => watch_error(error),
                     });
                 }
                 Err(error) => return Err(watch_error(error)),
             };
+
             let first = Batch { events: Vec::new(), position: watch.position() };
             let rest = stream::unfold(Some((watch, permit, self.stage.subscribe())), |state| async move {
                 let (mut watch, permit, stage) = state?;
-                let events = tokio::select! {
-                    // A batch without events keeps an idle stream alive.
-                    next = timeout(KEEP_ALIVE_INTERVAL, watch.next()) => next.ok().transpose().map_err(watch_error),
+                let event = tokio::select! {
+                    next = timeout(KEEP_ALIVE_INTERVAL, watch.next()) => match next {
+                        Ok(event) => event.map(Some).map_err(watch_error),
+                        // A batch without events keeps an idle stream alive.
+                        Err(_) => Ok(None),
+                    },
                     () = Stage::Draining.reached(stage.clone()) => Err(WatchError::Refused(stopping())),
                 };
-                let batch = events.map(|event| Batch { events: Vec::from_iter(event), position: watch.position() });
-                let state = batch.is_ok().then_some((watch, permit, stage));
-                Some((batch, state))
+                match event {
+                    Ok(event) => {
+                        let batch = Batch { events: Vec::from_iter(event), position: watch.position() };
+                        Some((Ok(batch), Some((watch, permit, stage))))
+                    }
+                    // Without a state, the stream ends after this item.
+                    Err(error) => Some((Err(error), None)),
+                }
             });
             Ok(stream::iter([Ok(first)]).chain(rest).boxed())
         })
@@ -250,6 +273,7 @@ fn request_of(caller: &Caller, number: u32, body: Bytes) -> Result<Bytes, CallEr
     if body.len() > REQUEST_BYTES_MAX { Err(CallError::TooLarge) } else { Ok(body) }
 }
 
+/// Returns a refusal which tells the client that its request was not executed.
 pub(crate) fn not_executed(reason: Reason, message: String) -> Refusal {
     Refusal { reason, message, never_proposed: true, leader: None }
 }

@@ -180,7 +180,11 @@ impl Ingress {
         read: impl FnOnce(&Executor) -> T + Send + 'static,
     ) -> Result<Option<T>, CoreStopped> {
         let (reply, answer) = oneshot::channel();
-        self.replica.inspect(Box::new(|state| drop(reply.send(state.and_then(|it| try_reading(|| read(it)).ok())))));
+        self.replica.inspect(Box::new(|state| {
+            let result = state.and_then(|executor| try_reading(|| read(executor)).ok());
+            // The caller may have gone away.
+            let _ = reply.send(result);
+        }));
         answer.await.map_err(|_| CoreStopped)
     }
 
@@ -192,7 +196,8 @@ impl Ingress {
     /// Waits until this replica has applied everything that was committed before this call.
     pub async fn barrier(&self, timeout: Duration) -> Result<&Running, Refusal> {
         let running = self.check_member(None)?;
-        self.submit(&self.account, Operation::Barrier, timeout, None).await.map(|_| running)
+        self.submit(&self.account, Operation::Barrier, timeout, None).await?;
+        Ok(running)
     }
 
     /// Validates a request to `lockstep.v1.Client`, and returns its operation and its timeout.
@@ -214,15 +219,19 @@ impl Ingress {
     /// Returns whether a request may come only from etcd's API, which checks the caller's user. That holds for all once
     /// authentication is enabled. If this replica does not know that yet, the machine refuses them for their guard.
     fn is_reserved(&self, body: &[u8]) -> bool {
-        let running = self.running().filter(|running| running.machine == MachineKind::Etcd);
-        running.is_some_and(|running| lockstep_etcd::is_reserved(body) || running.published.etcd_auth.borrow().enabled)
+        let Some(running) = self.running() else { return false };
+        if running.machine != MachineKind::Etcd {
+            return false;
+        }
+        lockstep_etcd::is_reserved(body) || running.published.etcd_auth.borrow().enabled
     }
 
     /// Checks that this replica is accepting requests and, if `requested` is given, that it belongs to that service.
     #[inline]
     pub fn check_accepting(&self, requested: Option<ServiceId>) -> Result<&Running, Refusal> {
         let running = self.check_member(requested)?;
-        restoring::check_restored(self, running).map(|()| running)
+        restoring::check_restored(self, running)?;
+        Ok(running)
     }
 
     /// Like [`Self::check_accepting`], for the calls that a restore does not hold back.
@@ -236,7 +245,9 @@ impl Ingress {
     pub fn check_running(&self, requested: Option<ServiceId>) -> Result<&Running, Refusal> {
         let running = self.running().ok_or_else(|| self.not_started())?;
         let ours = running.genesis.service;
-        if let Some(requested) = requested.filter(|requested| *requested != ours) {
+        if let Some(requested) = requested
+            && requested != ours
+        {
             let message = format!("this replica serves service {ours}, not {requested}; check the address");
             return Err(self.refuse(Reason::WrongService, message));
         }
@@ -296,16 +307,23 @@ impl Ingress {
         id: Option<&str>,
     ) -> Result<(Outcome, bool), Refusal> {
         let deadline = self.clock.after(timeout);
-        self.running().ok_or_else(|| self.stopping())?;
-        let (bytes, mut reserved) = (bytes_of(&operation), None);
+        if self.running().is_none() {
+            return Err(self.stopping());
+        }
+        let bytes = bytes_of(&operation);
+
+        // A write cannot be repeated if its reply does not fit, so it waits for room before it is executed.
+        let mut reserved = None;
         if let Operation::Command(_) = operation
             && let Some(room) = account.room_for_write()
         {
             reserved = Some(self.wait(account, Pool::Responses, room, deadline).await?);
         }
+
         let answer = loop {
             let charge = self.wait(account, Pool::Pending, bytes, deadline).await?;
-            let ((reply, answer), room) = (oneshot::channel(), reserved.as_ref().map_or(0, Charge::bytes));
+            let (reply, answer) = oneshot::channel();
+            let room = reserved.as_ref().map_or(0, Charge::bytes);
             let reply = ReplyTo::Call(Box::new(CallSink { reply, id: id.map(Into::into), charge, room }));
             let request = ClientRequest { operation: operation.clone(), deadline, reply };
             self.queue.requests(vec![request], bytes).await.map_err(|_| self.stopping())?;
@@ -318,6 +336,7 @@ impl Ingress {
             drop(reserved.take());
             reserved = Some(self.wait(account, Pool::Responses, needed, deadline).await?);
         };
+
         match answer {
             Ok((Answer::Outcome(outcome), is_recalled)) => Ok((outcome, is_recalled)),
             Ok((Answer::Read(reply), _)) => Ok((Outcome::Replied { reply }, false)),
@@ -369,7 +388,7 @@ impl Ingress {
 
     /// Converts the engine's refusal to its wire form, with a message and a leader hint.
     fn explain(&self, refusal: EngineRefusal) -> Refusal {
-        let executed = |never_proposed| {
+        let consequence = |never_proposed| {
             if never_proposed { "the request was not executed" } else { "the request may still be executed" }
         };
         let (reason, never_proposed, message) = match refusal {
@@ -383,7 +402,7 @@ impl Ingress {
                 never_proposed,
                 format!(
                     "no leader is known: a majority of the replicas must be up and reach each other; {}",
-                    executed(never_proposed)
+                    consequence(never_proposed)
                 ),
             ),
             EngineRefusal::LeaderLost => (
@@ -402,7 +421,7 @@ impl Ingress {
                 "this replica is catching up or compiling code; retry, or try another replica".to_owned(),
             ),
             EngineRefusal::Deadline { never_proposed } => {
-                (Reason::Deadline, never_proposed, format!("timed out; {}", executed(never_proposed)))
+                (Reason::Deadline, never_proposed, format!("timed out; {}", consequence(never_proposed)))
             }
         };
         Refusal { reason, message, never_proposed, leader: self.replica.leader() }
@@ -425,6 +444,7 @@ pub enum Unprepared {
     Reserved,
 }
 
+/// Converts an operation from its wire form to the engine's, in which a command has its canonical encoding.
 fn canonical(operation: lockstep_wire::Operation) -> Operation {
     match operation {
         lockstep_wire::Operation::Command(command) => Operation::Command(command.encode()),
@@ -440,6 +460,7 @@ pub fn timeout_of(millis: u32) -> Duration {
     Duration::from_millis(u64::from(millis))
 }
 
+/// Returns the bytes that an operation is charged while it is pending.
 #[inline]
 fn bytes_of(operation: &Operation) -> usize {
     REQUEST_OVERHEAD + operation.size()

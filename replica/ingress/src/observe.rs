@@ -125,8 +125,10 @@ impl Ingress {
             Some("is shutting down")
         } else if self.replica.core_idle() >= READY_TIMEOUT {
             Some("has an unresponsive core thread")
+        } else if self.replica.has_expired_certificate() {
+            Some("has an expired certificate")
         } else {
-            self.replica.has_expired_certificate().then_some("has an expired certificate")
+            None
         }
     }
 
@@ -138,9 +140,14 @@ impl Ingress {
     /// Returns the last published summary, and as much as the caller may see of why the replica is not serving.
     pub fn readiness(&self, access: &Access) -> Result<(Summary, Option<String>), Refusal> {
         let (summary, reason) = self.replica.readiness(access.reads_all_keys()).ok_or_else(|| self.not_started())?;
-        let restore = self.running().filter(|running| is_restoring(self, running));
-        let restore = restore.map(|_| "refuses requests until the service has been restored".to_owned());
-        Ok((summary, self.obstacle().map(str::to_owned).or(reason).or(restore)))
+        let is_restoring = self.running().is_some_and(|running| is_restoring(self, running));
+        let reason = match self.obstacle() {
+            Some(obstacle) => Some(obstacle.to_owned()),
+            None if reason.is_some() => reason,
+            None if is_restoring => Some("refuses requests until the service has been restored".to_owned()),
+            None => None,
+        };
+        Ok((summary, reason))
     }
 
     /// Asks the core thread for its progress and its members.

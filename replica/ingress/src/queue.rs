@@ -34,7 +34,8 @@ pub struct ClientInlet {
 impl ClientQueue {
     /// Creates the queue and returns both ends.
     pub fn new(limits: &ClientLimits) -> (Self, ClientInlet) {
-        let ((sender, batches), limit) = (mpsc::channel(BATCHES_QUEUED), limits.queued_bytes);
+        let (sender, batches) = mpsc::channel(BATCHES_QUEUED);
+        let limit = limits.queued_bytes;
         let queue = ClientQueue { batches: sender, bytes: Arc::new(Semaphore::new(limit)), limit };
         (queue, ClientInlet { batches, pending_bytes: limits.bytes(Pool::Pending) })
     }

@@ -119,7 +119,7 @@ impl Stage {
     /// Waits until shutdown has reached this stage.
     pub async fn reached(self, mut stages: watch::Receiver<Stage>) {
         // The sender lives as long as the process.
-        let _ = stages.wait_for(|now| *now >= self).await;
+        let _ = stages.wait_for(|stage| *stage >= self).await;
     }
 }
 

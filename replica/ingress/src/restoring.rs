@@ -36,11 +36,15 @@ pub(crate) fn check_restored(ingress: &Ingress, running: &Running) -> Result<(),
     if !is_restoring(ingress, running) {
         return Ok(());
     }
-    let message = match import_state(running) {
-        _ if running.published.summary.borrow().is_rebuilding => {
-            return Err(ingress.refuse(Reason::NotStarted, "this replica is rebuilding its state; retry".to_owned()));
+    let state = import_state(running);
+    // A state that is being rebuilt may predate the restore, and so says nothing about its progress.
+    if running.published.summary.borrow().is_rebuilding {
+        return Err(ingress.refuse(Reason::NotStarted, "this replica is rebuilding its state; retry".to_owned()));
+    }
+    let message = match state {
+        ImportState::Begun(progress) => {
+            format!("the service is being restored ({} of {} parts)", progress.parts_done, progress.parts)
         }
-        ImportState::Begun(it) => format!("the service is being restored ({} of {} parts)", it.parts_done, it.parts),
         _ => "the service is waiting to be restored".to_owned(),
     };
     Err(ingress.refuse(Reason::NotStarted, format!("{message}; retry when the restore has finished")))
@@ -68,8 +72,8 @@ pub(crate) fn restore_status(ingress: &Ingress) -> Option<v1::RestoreStatus> {
         None => ImportState::default(),
     };
     match state {
-        ImportState::Possible => ingress.settings.await_restore.then(v1::RestoreStatus::default),
-        ImportState::RuledOut => None,
+        ImportState::Possible if ingress.settings.await_restore => Some(v1::RestoreStatus::default()),
+        ImportState::Possible | ImportState::RuledOut => None,
         ImportState::Begun(progress) => Some(v1::RestoreStatus {
             source: Bytes::copy_from_slice(progress.source.as_bytes()),
             parts_done: progress.parts_done,

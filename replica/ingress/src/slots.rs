@@ -31,10 +31,16 @@ impl Slots {
         let mut charge = self.lock();
         let used = charge.bytes() / SLOT_BYTES;
         let mut count = wanted.min(self.limit - used);
+        // If the account has no room for all of them, it may have room for fewer.
         while count > 0 && charge.resize_in_turn((used + count) * SLOT_BYTES).is_err() {
             count /= 2;
         }
-        if used + count == 0 { charge.raise_to(SLOT_BYTES).map(|()| 1) } else { Ok(count) }
+        if used + count > 0 {
+            return Ok(count);
+        }
+        // No request is in flight whose release would wake the caller, so one slot may skip the pool's queue.
+        charge.raise_to(SLOT_BYTES)?;
+        Ok(1)
     }
 
     /// Takes `count` slots or none, and returns which. After false, the caller must wait for [`Self::released`].
@@ -48,10 +54,12 @@ impl Slots {
         if fits || used > 0 { Ok(fits) } else { Err(Exhausted) }
     }
 
+    /// Frees `count` slots, and wakes the stream's reader.
     pub fn release(&self, count: usize) {
         if count > 0 {
             let mut charge = self.lock();
             let bytes = charge.bytes() - count * SLOT_BYTES;
+            // Shrinking always succeeds.
             let _ = charge.resize(bytes);
             self.released.notify_one();
         }

@@ -41,8 +41,9 @@ pub fn serve(
     let (refusals, refused) = mpsc::unbounded_channel();
     let (end, ended) = oneshot::channel();
     let slots = Arc::new(Slots::new(ingress.settings.max_stream_requests, account));
-    let screen = Screen::of(access);
-    let cancellations = screen.is_some().then(Cancellations::default);
+    // The reader records the requests that the screen cancels, and the writer reports them as denied.
+    let screen = Screen::of(access).map(|screen| (screen, Cancellations::default()));
+    let cancellations = screen.as_ref().map(|(_, cancellations)| cancellations.clone());
     let reader = Reader {
         ingress: Arc::clone(&ingress),
         number,
@@ -51,13 +52,23 @@ pub fn serve(
         access: access.clone(),
         refusals,
         slots: Arc::clone(&slots),
-        screen: screen.zip(cancellations.clone()),
+        screen,
     };
     tokio::spawn(reader.read(requests, end));
+
     let open = OpenStream::new(&ingress.metrics.streams);
-    let (ended, ready) = (Some(ended), VecDeque::new());
-    let writer =
-        Writer { ingress, failures, cancellations, engine, refused, ended, slots, sending: 0, ready, _open: open };
+    let writer = Writer {
+        ingress,
+        failures,
+        cancellations,
+        engine,
+        refused,
+        ended: Some(ended),
+        slots,
+        sending: 0,
+        ready: VecDeque::new(),
+        _open: open,
+    };
     Box::pin(futures::stream::unfold(Some(writer), |writer| async move {
         let mut writer = writer?;
         match writer.next().await {
@@ -132,28 +143,33 @@ impl Reader {
         let frame: v1::ClientFrame = lockstep_wire::decode(message.bytes())?;
         let count = frame.requests.len();
         if count > limits::FRAME_REQUESTS_MAX {
-            let (limit, field) = (limits::FRAME_REQUESTS_MAX, "requests");
-            return Err(lockstep_wire::WireError::TooMany { field, limit, actual: count }.into());
+            let limit = limits::FRAME_REQUESTS_MAX;
+            return Err(lockstep_wire::WireError::TooMany { field: "requests", limit, actual: count }.into());
         }
         // The requests refer to the message's buffer, so it stays charged until all of them are queued.
         let decoded_bytes = message.charge.bytes() + frame.requests.capacity() * size_of::<v1::Request>();
         if let Some((screen, _)) = &mut self.screen {
             screen.start_frame();
         }
+
+        // The requests that are not queued yet, and their size.
         let mut requests = Vec::new();
-        let (mut bytes, mut free) = (0, 0);
+        let mut bytes = 0;
+        // The slots that have been taken for this frame, and that no request occupies yet.
+        let mut spare_slots = 0;
         for (index, request) in frame.requests.into_iter().enumerate() {
-            while free == 0 {
-                free = self.slots.take(count - index)?;
-                requests.reserve(free);
-                if free == 0 {
+            while spare_slots == 0 {
+                spare_slots = self.slots.take(count - index)?;
+                requests.reserve(spare_slots);
+                if spare_slots == 0 {
                     // Submit first, because the responses that free slots may belong to this frame.
                     self.submit(&mut requests, &mut bytes).await?;
                     message.charge.raise_to(decoded_bytes)?;
                     self.wait_for_slots().await?;
                 }
             }
-            free -= 1;
+            spare_slots -= 1;
+
             let id = request.id;
             if self.ingress.settings.is_byzantine() {
                 self.answer(id, unsigned::answer_unsigned(&request));
@@ -210,6 +226,7 @@ impl Reader {
         let _ = self.refusals.send(convert::response(id, answer));
     }
 
+    /// Charges the collected requests and queues them for the core thread. Resets `requests` and `bytes`.
     async fn submit(
         &self,
         requests: &mut Vec<(u64, lockstep_machine::operation::Operation, Moment)>,
@@ -218,15 +235,17 @@ impl Reader {
         if requests.is_empty() {
             return Ok(());
         }
-        let (requests, bytes) = (std::mem::take(requests), std::mem::take(bytes));
+        let requests = std::mem::take(requests);
+        let bytes = std::mem::take(bytes);
         let charge = self.account.wait(Pool::Pending, bytes).await?;
         let sink = Arc::new(Sink { number: self.number, answers: self.answers.clone(), charge });
-        let address = |(id, operation, deadline)| ClientRequest {
+        let with_reply = |(id, operation, deadline)| ClientRequest {
             operation,
             deadline,
             reply: ReplyTo::Stream { sink: Arc::clone(&sink), id },
         };
-        self.ingress.queue.requests(requests.into_iter().map(address).collect(), bytes).await.map_err(Status::from)
+        let requests = requests.into_iter().map(with_reply).collect();
+        self.ingress.queue.requests(requests, bytes).await.map_err(Status::from)
     }
 }
 
@@ -261,6 +280,7 @@ impl Writer {
                 else => return self.end().await,
             }
         }
+        // Whatever else has arrived can share the frame.
         while let Ok(answers) = self.engine.try_recv() {
             self.take(answers);
         }
@@ -270,6 +290,7 @@ impl Writer {
         Some(Ok(self.frame()))
     }
 
+    /// Converts the engine's answers to ready responses.
     fn take(&mut self, answers: Vec<(u64, Answer)>) {
         for (id, mut answer) in answers {
             if let Some(cancellations) = &self.cancellations {
@@ -289,11 +310,14 @@ impl Writer {
         let mut responses = Vec::new();
         while let Some(response) = self.ready.front() {
             bytes += response.encoded_len();
-            let full = responses.len() == limits::FRAME_RESPONSES_MAX || bytes > limits::FRAME_BYTES_TARGET;
-            if full && !responses.is_empty() {
+            let is_full = responses.len() == limits::FRAME_RESPONSES_MAX || bytes > limits::FRAME_BYTES_TARGET;
+            // A response that exceeds the target by itself gets a frame of its own.
+            if is_full && !responses.is_empty() {
                 break;
             }
-            responses.extend(self.ready.pop_front());
+            if let Some(response) = self.ready.pop_front() {
+                responses.push(response);
+            }
         }
         self.sending = responses.len();
         v1::ServerFrame { responses }

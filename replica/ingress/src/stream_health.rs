@@ -16,7 +16,9 @@ const OUTAGE_MAX: Duration = Duration::from_secs(3);
 pub struct StreamHealth {
     /// The start of the current outage, during which this replica cannot deliver new events.
     outage_since: Option<Instant>,
+    /// Whether the lack of a leader is no outage.
     ignores_leader: bool,
+    /// Whether it is an outage that the replica refuses reads.
     needs_reads: bool,
 }
 
@@ -55,7 +57,7 @@ impl StreamHealth {
             self.outage_since = None;
             return Ok(true);
         };
-        let is_over_limit = self.outage_since.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_MAX;
-        if is_over_limit { Err(reason) } else { Ok(false) }
+        let outage_since = self.outage_since.get_or_insert_with(Instant::now);
+        if outage_since.elapsed() >= OUTAGE_MAX { Err(reason) } else { Ok(false) }
     }
 }

@@ -25,8 +25,8 @@ impl AdminToken {
         if Access::is_admin(metadata) {
             return Ok(());
         }
-        let metadata = metadata.get("authorization").and_then(|value| value.to_str().ok());
-        let token = metadata.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
+        let header = metadata.get("authorization").and_then(|value| value.to_str().ok());
+        let token = header.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
         match self.matches(token).await {
             Ok(true) => Ok(()),
             Ok(false) if token.is_empty() => Err(Status::unauthenticated(
@@ -51,8 +51,11 @@ impl AdminToken {
         // Some editors start a file with a byte order mark.
         let expected = expected.trim_start_matches('\u{feff}').trim();
         // Compare digests, so that the time does not depend on the token's length.
-        let (given, ours) = (Digest::of(given.trim().as_bytes()), Digest::of(expected.as_bytes()));
-        let differ = given.as_bytes().iter().zip(ours.as_bytes()).fold(0, |differ, (a, b)| differ | (a ^ b));
-        Ok(!expected.is_empty() && differ == 0)
+        let given = Digest::of(given.trim().as_bytes());
+        let ours = Digest::of(expected.as_bytes());
+        // The fold visits every byte, so the time does not reveal the position of the first difference.
+        let byte_pairs = given.as_bytes().iter().zip(ours.as_bytes());
+        let differing_bits = byte_pairs.fold(0, |bits, (given, ours)| bits | (given ^ ours));
+        Ok(!expected.is_empty() && differing_bits == 0)
     }
 }

@@ -61,9 +61,15 @@ fn run(service: ServiceId, verifier: &Ed25519, queue: &Receiver<Job>) {
 
 /// Takes the oldest jobs of distinct connections. Jobs that lose their turn to the same connection go to the back.
 fn take_batch(waiting: &mut VecDeque<Job>) -> Vec<Job> {
-    let (mut batch, mut connections, mut frames) = (Vec::new(), HashSet::new(), 0);
+    let mut batch = Vec::new();
+    let mut connections = HashSet::new();
+    let mut frames = 0;
+    // The fixed count keeps the loop from visiting a job again that it has moved to the back.
     for _ in 0..waiting.len() {
-        let Some(job) = waiting.pop_front_if(|_| frames < BATCH_FRAMES) else { break };
+        if frames >= BATCH_FRAMES {
+            break;
+        }
+        let Some(job) = waiting.pop_front() else { break };
         if connections.insert(job.connection) {
             frames += job.frames.len();
             batch.push(job);
@@ -74,16 +80,26 @@ fn take_batch(waiting: &mut VecDeque<Job>) -> Vec<Job> {
     batch
 }
 
+/// Verifies the frames of all jobs together, and answers each job.
 fn verify_batch(service: ServiceId, verifier: &Ed25519, batch: Vec<Job>) {
     let mut frames = Vec::new();
-    // A slice would keep the connection's whole buffer in memory while the frame is pending.
-    let decode = |bytes: &Bytes| Frame::from_bytes(Bytes::copy_from_slice(bytes)).map(|it| frames.push(it)).is_ok();
-    let decoded: Vec<bool> = batch.iter().flat_map(|job| &job.frames).map(decode).collect();
+    let mut decoded = Vec::new();
+    for bytes in batch.iter().flat_map(|job| &job.frames) {
+        // A slice would keep the connection's whole buffer in memory while the frame is pending.
+        let frame = Frame::from_bytes(Bytes::copy_from_slice(bytes));
+        decoded.push(frame.is_ok());
+        if let Ok(frame) = frame {
+            frames.push(frame);
+        }
+    }
+
+    // Only the decoded frames are verified. The others get `None` at their positions.
     let mut verified = verify_all(service, verifier, frames).into_iter();
     let mut results = decoded.into_iter().map(|is_decoded| if is_decoded { verified.next()?.ok() } else { None });
     for job in batch {
+        let of_job = results.by_ref().take(job.frames.len()).collect();
         // The stream may have ended.
-        let _ = job.reply.send(results.by_ref().take(job.frames.len()).collect());
+        let _ = job.reply.send(of_job);
     }
 }
 

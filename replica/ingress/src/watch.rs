@@ -133,13 +133,16 @@ impl Watch {
             return Err(WatchError::Denied(FailureCode::NotAuthorized.into()));
         }
         let published = ingress.check_accepting(None).map_err(WatchError::Refused)?.published.clone();
+        // Even an empty request is reserved once etcd's authentication is enabled.
         if ingress.is_reserved(&[]) {
             return Err(WatchError::Denied(Denial::Reserved.into()));
         }
+
         let _permit = Arc::clone(&ingress.watchers).try_acquire_owned().map_err(|_| WatchError::TooManyWatchers)?;
         let charge = account.admit(Pool::Watches, WATCH_STREAM_BYTES).map_err(|_| WatchError::TooManyWatchers)?;
         ingress.metrics.watchers.inc();
-        let (ingress, views) = (Arc::clone(ingress), published.views.clone());
+        let ingress = Arc::clone(ingress);
+        let views = published.views.clone();
         let mut watch =
             Watch { ingress, published, views, prefix, position: 0, health: StreamHealth::default(), charge, _permit };
         let is_healthy = watch.check_health()?;
@@ -151,43 +154,54 @@ impl Watch {
             Some(view) => view,
             None => watch.ingress.current_view(crate::timeout_of(0)).await.map_err(WatchError::Refused)?,
         };
-        let (newest, compacted) = (view.status().last_event, view.status().compacted_event);
-        watch.position = match after.unwrap_or(newest) {
-            after if after > newest => return Err(WatchError::BeyondNewest { after, newest }),
-            after if try_reading(|| view.events_after(after).is_none()).map_err(|_| UNREADABLE)? => {
-                return Err(WatchError::Compacted { after, compacted });
-            }
-            after => after,
-        };
+
+        let newest = view.status().last_event;
+        let compacted = view.status().compacted_event;
+        let after = after.unwrap_or(newest);
+        if after > newest {
+            return Err(WatchError::BeyondNewest { after, newest });
+        }
+        let is_compacted = try_reading(|| view.events_after(after).is_none()).map_err(|_| UNREADABLE)?;
+        if is_compacted {
+            return Err(WatchError::Compacted { after, compacted });
+        }
+        watch.position = after;
         Ok(watch)
     }
 
     /// Returns the batches. The first one has no events, and the last item is an error.
     pub fn into_stream(self) -> impl Stream<Item = Result<Batch, WatchError>> + Send {
         let first = Batch { events: Vec::new(), position: self.position };
-        stream::iter([Ok(first)]).chain(stream::unfold(Some(self), |watch| async move {
+        let rest = stream::unfold(Some(self), |watch| async move {
             let mut watch = watch?;
-            let batch = watch.next().await;
-            let watch = batch.is_ok().then_some(watch);
-            Some((batch, watch))
-        }))
+            match watch.next().await {
+                Ok(batch) => Some((Ok(batch), Some(watch))),
+                // Without a watch, the stream ends after this item.
+                Err(error) => Some((Err(error), None)),
+            }
+        });
+        stream::iter([Ok(first)]).chain(rest)
     }
 
+    /// Waits for matching events, or until an empty batch is due to report progress or to keep the stream alive.
     async fn next(&mut self) -> Result<Batch, WatchError> {
-        let (reported, since) = (self.position, Instant::now());
+        let reported = self.position;
+        let since = Instant::now();
         loop {
             // A long replay must not starve the other clients. Yielding also makes the transport send each batch.
             tokio::task::yield_now().await;
             let is_healthy = self.check_health()?;
             let examined = self.position;
-            let (account, views, prefix) = (self.charge.account(), &mut self.views, &self.prefix);
-            let Batch { events, position } = account.read_in_turn(|| ready(read(views, examined, prefix))).await?;
+            let read_batch = || ready(read(&mut self.views, examined, &self.prefix));
+            let Batch { events, position } = self.charge.account().read_in_turn(read_batch).await?;
             self.position = position;
+
             let interval = if self.position == reported { KEEP_ALIVE_INTERVAL } else { PROGRESS_INTERVAL };
             if !events.is_empty() || (is_healthy && since.elapsed() >= interval) {
                 return Ok(Batch { events, position: self.position });
             }
-            if self.position == examined {
+            let is_caught_up = self.position == examined;
+            if is_caught_up {
                 tokio::select! {
                     // The channel closes only after draining has begun.
                     Ok(()) = self.views.changed() => {}
@@ -228,7 +242,8 @@ fn read(
 
 /// Takes a bounded batch from the events that follow `position`.
 fn take_batch(history: impl Iterator<Item = MachineEvent>, position: u64, prefix: &str) -> Batch {
-    let (mut batch, mut bytes) = (Batch { events: Vec::new(), position }, 0);
+    let mut batch = Batch { events: Vec::new(), position };
+    let mut bytes = 0;
     for event in history.take(BATCH_EVENTS) {
         batch.position = event.sequence;
         if event.topic.starts_with(prefix) {

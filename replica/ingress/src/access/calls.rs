@@ -26,15 +26,15 @@ pub fn is_etcd(path: &str) -> bool {
 /// Returns whether a method of etcd's API needs the role root, once authentication is enabled. The others check their
 /// requests. The exceptions reveal nothing that `Admin/Status` does not.
 pub fn needs_root(path: &str) -> bool {
-    !matches!(
-        path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default(),
-        (
-            "etcdserverpb.KV" | "etcdserverpb.Watch" | "etcdserverpb.Lease" | "v3lockpb.Lock" | "v3electionpb.Election",
-            _
-        ) | ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "RoleGet")
-            | ("etcdserverpb.Cluster", "MemberList")
-            | ("etcdserverpb.Maintenance", "Status" | "Alarm")
-    )
+    let (service, method) = path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default();
+    match service {
+        "etcdserverpb.KV" | "etcdserverpb.Watch" | "etcdserverpb.Lease" => false,
+        "v3lockpb.Lock" | "v3electionpb.Election" => false,
+        "etcdserverpb.Auth" => !matches!(method, "Authenticate" | "AuthStatus" | "UserGet" | "RoleGet"),
+        "etcdserverpb.Cluster" => method != "MemberList",
+        "etcdserverpb.Maintenance" => !matches!(method, "Status" | "Alarm"),
+        _ => true,
+    }
 }
 
 /// Returns whether a call gives an empty replica its service.

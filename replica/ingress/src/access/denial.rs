@@ -104,7 +104,7 @@ pub enum Denial {
 impl Denial {
     /// Returns etcd's error, which its Go client recognizes by the exact text. The explanation is in the metadata.
     pub fn for_etcd(self) -> Status {
-        let printable = |it: char| if it.is_ascii_graphic() || it == ' ' { it } else { '?' };
+        let printable = |letter: char| if letter.is_ascii_graphic() || letter == ' ' { letter } else { '?' };
         let explanation: String = self.to_string().chars().map(printable).take(EXPLANATION_CHARS_MAX).collect();
         let mut status = Status::permission_denied("etcdserver: permission denied");
         if let Ok(explanation) = MetadataValue::try_from(explanation) {

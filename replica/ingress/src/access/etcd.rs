@@ -62,11 +62,13 @@ impl<'a> Rights<'a> {
         if body.len() > REQUEST_BYTES_MAX {
             return Err(Error::RequestTooLarge.into());
         }
-        if self.access.with_identity().is_some() || !matches!(self.user, User::Unrestricted) {
+        let needs_check = self.access.has_identity() || !matches!(self.user, User::Unrestricted);
+        if needs_check {
             self.require_login()?;
             self.check_operation(operation)?;
         }
-        Ok(self.authorized(body, !lockstep_etcd::may_put(operation)))
+        let may_free_space = !lockstep_etcd::may_put(operation);
+        Ok(self.authorized(body, may_free_space))
     }
 
     /// Authorizes any request by its content.
@@ -82,19 +84,23 @@ impl<'a> Rights<'a> {
         if let Some(holder) = self.access.with_identity() {
             holder.check(need).map_err(|denial| self.deny(denial))?;
         }
-        if needs_root { self.require_root() } else { self.require_login() }?;
+        if needs_root {
+            self.require_root()?;
+        } else {
+            self.require_login()?;
+        }
         Ok(self.authorized(request.encode(), request.may_free_space()))
     }
 
     fn authorized(&self, body: Bytes, may_free_space: bool) -> Authorized {
-        let has_prefixes = self.access.0.as_ref().and_then(|holder| holder.grant()).is_some_and(is_limited);
+        let has_prefixes = self.access.holder.as_ref().and_then(|holder| holder.grant()).is_some_and(is_limited);
         let is_limited = has_prefixes || matches!(&self.user, User::Limited(user) if !user.writes_all_keys());
         Authorized { body: self.guard.attach(body), may_free_space, is_limited }
     }
 
     fn deny(&self, denial: Denial) -> Status {
         if self.is_final {
-            denial.count(self.ingress, self.access.0.as_ref().map(|holder| &*holder.certified));
+            denial.count(self.ingress, self.access.holder.as_ref().map(|holder| &*holder.certified));
         }
         denial.for_etcd()
     }
@@ -134,9 +140,15 @@ impl<'a> Rights<'a> {
             Operation::RequestPut(put) => check_write(&put.key, &[], put.prev_kv),
             Operation::RequestDeleteRange(delete) => check_write(&delete.key, &delete.range_end, delete.prev_kv),
             Operation::RequestTxn(pb::TxnRequest { compare, success, failure }) => {
-                compare.iter().try_for_each(|it| self.check_range(Role::Read, &it.key, &it.range_end))?;
-                let mut operations = success.iter().chain(failure).filter_map(|operation| operation.request.as_ref());
-                operations.try_for_each(|operation| self.check_operation(operation))
+                for comparison in compare {
+                    self.check_range(Role::Read, &comparison.key, &comparison.range_end)?;
+                }
+                for nested in success.iter().chain(failure) {
+                    if let Some(operation) = &nested.request {
+                        self.check_operation(operation)?;
+                    }
+                }
+                Ok(())
             }
         }
     }
@@ -144,41 +156,51 @@ impl<'a> Rights<'a> {
     /// Checks a read or a write of a range in etcd's notation.
     pub fn check_range(&self, role: Role, key: &[u8], range_end: &[u8]) -> Result<(), Status> {
         if let Some(holder) = self.access.with_identity() {
-            let result = holder.require(role).and_then(|grant| match range_end {
+            let grant = holder.require(role).map_err(|denial| self.deny(denial))?;
+            // In etcd's notation, an empty end stands for the key alone, and a zero byte for no end.
+            let result = match range_end {
                 _ if !is_limited(grant) => Ok(()),
                 [] => keys::check_key(grant, key),
                 [0] => keys::check_range(grant, key, &[]),
                 end => keys::check_range(grant, key, end),
-            });
+            };
             result.map_err(|denial| self.deny(denial))?;
         }
         self.require_user(|user| {
+            if user.covers(role, key, range_end) {
+                return Ok(());
+            }
             let bounds = [key, range_end].into_iter().filter(|bound| !bound.is_empty());
-            let denial = || Denial::UserKeys { user: keys::shown([&user.name]), role, keys: keys::shown(bounds) };
-            user.covers(role, key, range_end).then_some(()).ok_or_else(denial)
+            Err(Denial::UserKeys { user: keys::shown([&user.name]), role, keys: keys::shown(bounds) })
         })
     }
 
     /// Checks a read of the keys of a lease. The denial does not name the key.
     pub fn check_attached(&self, keys: &[Bytes]) -> Result<(), Status> {
         self.require_login()?;
-        keys.iter().try_for_each(|key| self.check_range(Role::Read, key, &[])).map_err(|_| Denial::Lease.for_etcd())
+        for key in keys {
+            self.check_range(Role::Read, key, &[]).map_err(|_| Denial::Lease.for_etcd())?;
+        }
+        Ok(())
     }
 
     /// Checks a write to a key of a lease. Returns the next key that the caller may be unable to write, if any.
     pub fn check_attached_from(&self, key: &[u8]) -> Result<Option<Bytes>, Status> {
         self.check_range(Role::Write, key, &[]).map_err(|_| Denial::Lease.for_etcd())?;
-        let prefixes = self.access.0.iter().filter_map(Holder::grant).flat_map(|grant| grant.prefixes());
-        let of_prefix = prefixes.filter(|prefix| key.starts_with(prefix)).map(|it| Scan::prefix(it.clone()).end).next();
-        let of_user = if let User::Limited(user) = &self.user { user.write_end(key) } else { None };
-        Ok(of_prefix.into_iter().chain(of_user).filter(|end| !end.is_empty()).min())
+
+        let grant = self.access.holder.as_ref().and_then(Holder::grant);
+        let prefix = grant.and_then(|grant| grant.prefixes().iter().find(|prefix| key.starts_with(prefix)));
+        let prefix_end = prefix.map(|prefix| Scan::prefix(prefix.clone()).end);
+        let user_end = if let User::Limited(user) = &self.user { user.write_end(key) } else { None };
+        // The certificate and the user must both permit a key, so the lower end counts. An empty end is no bound.
+        Ok([prefix_end, user_end].into_iter().flatten().filter(|end| !end.is_empty()).min())
     }
 }
 
 impl Access {
     /// Returns whether the caller has connected with TLS.
     pub fn uses_tls(&self) -> bool {
-        self.0.is_some()
+        self.holder.is_some()
     }
 
     /// Returns whether the caller has a certificate of this service.
@@ -187,17 +209,18 @@ impl Access {
     }
 
     fn with_identity(&self) -> Option<&Holder> {
-        self.0.as_ref().filter(|holder| !holder.is_guest())
+        self.holder.as_ref().filter(|holder| !holder.is_guest())
     }
 
     /// Returns the etcd user that the caller's certificate names, if this replica takes users from certificates.
     pub fn user_name(&self) -> Option<&Bytes> {
-        let holder = self.0.as_ref().filter(|holder| holder.ingress.settings.etcd.common_name_users)?;
-        Some(&holder.certified.common_name).filter(|name| !name.is_empty())
+        let holder = self.holder.as_ref().filter(|holder| holder.ingress.settings.etcd.common_name_users)?;
+        let name = &holder.certified.common_name;
+        if name.is_empty() { None } else { Some(name) }
     }
 
     /// Returns whether the caller has an admin certificate.
     pub fn has_admin_certificate(&self) -> bool {
-        self.0.as_ref().is_some_and(|holder| holder.check(Need::Role(Role::Admin)).is_ok())
+        self.holder.as_ref().is_some_and(|holder| holder.check(Need::Role(Role::Admin)).is_ok())
     }
 }

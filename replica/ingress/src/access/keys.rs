@@ -24,10 +24,14 @@ pub(super) fn check(grant: &Grant, body: &[u8]) -> Result<(), Denial> {
         | KvRequest::CompareAndSet { key, .. } => check_key(key),
         KvRequest::Scan(scan) => check_range(grant, scan.start, scan.end),
         KvRequest::Transaction(transaction) => {
-            transaction.compares.iter().try_for_each(|compare| check_key(compare.key))?;
-            transaction.then.iter().chain(&transaction.otherwise).try_for_each(|operation| match operation {
-                KvOperation::Put { key, .. } | KvOperation::Get { key } | KvOperation::Delete { key } => check_key(key),
-            })
+            for compare in &transaction.compares {
+                check_key(compare.key)?;
+            }
+            for operation in transaction.then.iter().chain(&transaction.otherwise) {
+                let (KvOperation::Put { key, .. } | KvOperation::Get { key } | KvOperation::Delete { key }) = operation;
+                check_key(key)?;
+            }
+            Ok(())
         }
     }
 }
@@ -41,24 +45,31 @@ pub(super) fn check_range(grant: &Grant, start: &[u8], end: &[u8]) -> Result<(),
 }
 
 fn covers_range(grant: &Grant, start: &[u8], end: &[u8]) -> bool {
-    covers(grant.prefixes().iter().map(|prefix| Scan::prefix(prefix.clone())).map(|it| (it.start, it.end)), start, end)
+    let scans = grant.prefixes().iter().map(|prefix| Scan::prefix(prefix.clone()));
+    covers(scans.map(|scan| (scan.start, scan.end)), start, end)
 }
 
 /// Returns whether ranges cover `start` and all keys from there up to `end`. An empty end is no bound. The ranges must
 /// be sorted by their starts, so that one pass can follow the keys across adjacent ones.
 pub(super) fn covers(ranges: impl Iterator<Item = (Bytes, Bytes)>, start: &[u8], end: &[u8]) -> bool {
+    // The key up to which the ranges so far cover everything from `start`.
     let mut reached: Option<Bytes> = None;
-    for (first, after) in ranges {
-        let uncovered = reached.as_deref().unwrap_or(start);
-        if *first > *uncovered {
-            break;
+    for (range_start, range_end) in ranges {
+        let first_uncovered = reached.as_deref().unwrap_or(start);
+        if *range_start > *first_uncovered {
+            // The later ranges start no lower, so none of them closes this gap.
+            return false;
         }
-        if after.is_empty() || *uncovered < *after {
-            if after.is_empty() || (!end.is_empty() && *end <= *after) {
-                return true;
-            }
-            reached = Some(after);
+        if range_end.is_empty() {
+            return true;
         }
+        if *range_end <= *first_uncovered {
+            continue;
+        }
+        if !end.is_empty() && *end <= *range_end {
+            return true;
+        }
+        reached = Some(range_end);
     }
     false
 }

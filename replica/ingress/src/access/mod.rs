@@ -50,7 +50,11 @@ static IS_ADMIN: HeaderName = HeaderName::from_static("lockstep-certificate-is-a
 
 /// What the caller of a request may do.
 #[derive(Clone)]
-pub struct Access(Option<Holder>, Option<Visitor>);
+pub struct Access {
+    /// Set for a caller that uses TLS, unless it is a visitor.
+    holder: Option<Holder>,
+    visitor: Option<Visitor>,
+}
 
 /// A user or a guest.
 #[derive(Clone)]
@@ -69,11 +73,11 @@ struct Holder {
 
 impl Access {
     /// The access of a caller without a certificate, and of this replica itself.
-    pub const UNRESTRICTED: &Access = &Access(None, None);
+    pub const UNRESTRICTED: &Access = &Access { holder: None, visitor: None };
 
     /// Returns the access of a user or a guest, which reaches nothing but the machine's open routes.
     pub fn visitor(caller: Caller, number: u32) -> Self {
-        Access(None, Some(Visitor { caller, number }))
+        Access { holder: None, visitor: Some(Visitor { caller, number }) }
     }
 
     /// Records the caller's certificate, or the lack of one, in a request.
@@ -84,7 +88,7 @@ impl Access {
         if holder.grant().is_some_and(|grant| grant.role() == Role::Admin) {
             request.headers_mut().insert(&IS_ADMIN, HeaderValue::from_static("true"));
         }
-        request.extensions_mut().insert(Access(Some(holder), None));
+        request.extensions_mut().insert(Access { holder: Some(holder), visitor: None });
     }
 
     /// Returns the access that is attached to a request.
@@ -100,8 +104,10 @@ impl Access {
 
     /// Checks that the caller may call a gRPC method or an HTTP route, whatever the request's content.
     pub fn admit(&self, ingress: &Ingress, path: &str) -> Result<(), Denial> {
-        match &self.0 {
-            _ if self.1.is_some() => Err(Denial::Visitor),
+        if self.visitor.is_some() {
+            return Err(Denial::Visitor);
+        }
+        match &self.holder {
             Some(holder) if holder.is_guest() && calls::is_etcd(path) => Ok(()),
             Some(holder) => holder.counted(holder.check(calls::need(path))),
             // Every replica can read the token, so a faulty one could otherwise give a new replica a false genesis.
@@ -116,13 +122,15 @@ impl Access {
     /// Checks a request that the machine answers as a query. A query cannot write, whatever its body says.
     #[inline]
     pub(super) fn check_read(&self, body: &[u8]) -> Result<(), Denial> {
-        self.0.as_ref().map_or(Ok(()), |holder| holder.counted(holder.check_request(Role::Read, body)))
+        let Some(holder) = &self.holder else { return Ok(()) };
+        holder.counted(holder.check_request(Role::Read, body))
     }
 
     /// Checks a request that goes into the log.
     #[inline]
     pub(super) fn check_write(&self, body: &[u8]) -> Result<(), Denial> {
-        self.0.as_ref().map_or(Ok(()), |holder| holder.counted(holder.check_request(Role::Write, body)))
+        let Some(holder) = &self.holder else { return Ok(()) };
+        holder.counted(holder.check_request(Role::Write, body))
     }
 
     /// Checks a stream of events or of signed frames, which can concern any key.
@@ -131,19 +139,23 @@ impl Access {
     }
 
     fn require(&self, need: Need) -> Result<(), Denial> {
-        if self.1.is_some() {
+        if self.visitor.is_some() {
             return Err(Denial::Visitor);
         }
-        self.0.as_ref().map_or(Ok(()), |holder| holder.counted(holder.check(need)))
+        let Some(holder) = &self.holder else { return Ok(()) };
+        holder.counted(holder.check(need))
     }
 
     /// Returns the holder of the certificate or the visitor, if there is one.
     pub(super) fn caller(&self) -> Option<&Caller> {
-        self.0.as_ref().map(|holder| &holder.certified.caller).or(self.1.as_ref().map(|visitor| &visitor.caller))
+        match &self.holder {
+            Some(holder) => Some(&holder.certified.caller),
+            None => self.visitor.as_ref().map(|visitor| &visitor.caller),
+        }
     }
 
     pub(crate) fn visitor_number(&self) -> Option<u32> {
-        self.1.as_ref().map(|visitor| visitor.number)
+        self.visitor.as_ref().map(|visitor| visitor.number)
     }
 
     /// Adds the caller and the source to an operation, as far as the service has a use for them.
@@ -157,9 +169,10 @@ impl Access {
         }
     }
 
+    /// Identifies the client by its visitor number, else by its certificate, else by its address.
     fn source(&self, account: &Account) -> Source {
         let mut hasher = DefaultHasher::new();
-        match (&self.1, self.caller()) {
+        match (&self.visitor, self.caller()) {
             (Some(visitor), _) => visitor.number.hash(&mut hasher),
             (None, Some(caller)) => caller.hash(&mut hasher),
             (None, None) => account.address().hash(&mut hasher),
@@ -170,8 +183,12 @@ impl Access {
     /// Only a user's machine has a use for the holder of a certificate.
     #[inline]
     fn with_caller(&self, operation: Operation) -> Operation {
-        let is_needed = self.0.as_ref().is_none_or(|holder| holder.ingress.running().is_some_and(|it| it.runs_code()));
-        let Some(caller) = self.caller().filter(|_| is_needed) else { return operation };
+        if let Some(holder) = &self.holder
+            && !holder.ingress.running().is_some_and(|running| running.runs_code())
+        {
+            return operation;
+        }
+        let Some(caller) = self.caller() else { return operation };
         match operation {
             Operation::Command(command) => Operation::Command(caller.wrap(command)),
             Operation::Read(query) => Operation::ReadAs(Box::new((caller.clone(), query))),
@@ -184,8 +201,8 @@ impl Access {
     /// Each set of prefixes has names of its own, so a limited client can neither detect nor occupy the keys of others.
     /// These names start with a byte that no caller can send.
     pub(crate) fn idempotency_key(&self, key: Bytes) -> Result<Bytes, Denial> {
-        let limited = self.0.as_ref().and_then(|holder| Some((holder, holder.grant().filter(|it| is_limited(it))?)));
-        let Some((holder, grant)) = limited else { return Ok(key) };
+        let Some(holder) = &self.holder else { return Ok(key) };
+        let Some(grant) = holder.grant().filter(|grant| is_limited(grant)) else { return Ok(key) };
         // Under another name, a message's key would expire like any other, and a late copy would execute again.
         if DeliveryKey::parse(&key).is_some_and(|key| key.lane.is_some()) {
             return Err(holder.count(Denial::Message));
@@ -196,7 +213,7 @@ impl Access {
 
     /// Returns the holder of a certificate that does not meet `need`.
     fn lacking(&self, need: Need) -> Option<&Holder> {
-        self.0.as_ref().filter(|holder| holder.check(need).is_err())
+        self.holder.as_ref().filter(|holder| holder.check(need).is_err())
     }
 }
 
@@ -252,11 +269,13 @@ impl Holder {
         denial
     }
 
+    /// Passes on the result of a check, and counts it if it is a denial.
     fn counted(&self, result: Result<(), Denial>) -> Result<(), Denial> {
         result.map_err(|denial| self.count(denial))
     }
 }
 
+/// Returns whether a grant is limited to key prefixes.
 fn is_limited(grant: &Grant) -> bool {
     !grant.prefixes().is_empty()
 }

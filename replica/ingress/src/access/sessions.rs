@@ -60,7 +60,9 @@ impl Screen {
 
     /// Forgets a lookup that had no final result. Within a frame it is reused, so that the frame waits only once.
     pub fn start_frame(&mut self) {
-        self.last.take_if(|(_, state)| matches!(state, Ok(SessionState::Unknown) | Err(_)));
+        if matches!(self.last, Some((_, Ok(SessionState::Unknown) | Err(_)))) {
+            self.last = None;
+        }
     }
 
     /// Decides about a request. The replica must be running.
@@ -88,6 +90,7 @@ impl Screen {
         let stamp = match self.stamp() {
             Ok(stamp) if session != PLACEHOLDER_SESSION => stamp,
             Err(denial) if session == PLACEHOLDER_SESSION => return self.in_placeholder(&command, denial),
+            // A writer has no placeholder, and a caller that cannot write has no real session.
             _ => return self.foreign(session),
         };
         match self.look_up(session).await {
@@ -103,9 +106,13 @@ impl Screen {
         }
     }
 
+    /// Returns the stamp of the caller's sessions, or the reason why it cannot write.
     fn stamp(&mut self) -> Result<[u8; STAMP_BYTES], Denial> {
-        let grant = || self.holder.require_for_machine(Role::Write);
-        self.stamp.get_or_insert_with(|| grant().map(|grant| first_bytes(keys::digest(grant)))).clone()
+        let stamp = self.stamp.get_or_insert_with(|| {
+            let grant = self.holder.require_for_machine(Role::Write)?;
+            Ok(first_bytes(keys::digest(grant)))
+        });
+        stamp.clone()
     }
 
     /// Stamps the nonce. The library retries a refused `OpenSession` until its deadline, so none is refused.
@@ -142,7 +149,9 @@ impl Screen {
     }
 
     async fn look_up(&mut self, session: SessionId) -> Result<SessionState, Refusal> {
-        if let Some((_, state)) = self.last.as_ref().filter(|(last, _)| *last == session) {
+        if let Some((last, state)) = &self.last
+            && *last == session
+        {
             return state.clone();
         }
         // The box keeps the state of this rare case out of every request's future.
@@ -167,7 +176,8 @@ impl Cancellations {
 
     /// Replaces the answer to a request with its denial, if it has one and has been cancelled.
     pub fn explain(&self, id: u64, answer: Answer) -> Answer {
-        match (self.0.lock().expect("never poisoned").remove(&id), answer) {
+        let denial = self.0.lock().expect("never poisoned").remove(&id);
+        match (denial, answer) {
             (Some(denial), Answer::Outcome(Outcome::Cancelled)) => {
                 Answer::Outcome(Outcome::Failed { failure: denial.into() })
             }

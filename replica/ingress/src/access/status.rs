@@ -12,7 +12,8 @@ impl Access {
         if self.reads_all_keys() {
             return;
         }
-        (report.timer_failure, report.outbox) = (None, None);
+        report.timer_failure = None;
+        report.outbox = None;
         if let Some(failed) = report.machine.as_mut().and_then(|machine| machine.deployment.failed.as_mut()) {
             failed.failure.detail = Bytes::new();
         }

@@ -45,7 +45,8 @@ impl Permissions {
         let settings = view.auth();
         let empty = Permissions { name: name.clone(), revision: settings.revision, ..Permissions::default() };
         let Some(stored) = view.user(name) else { return Ok(empty) };
-        let (mut read, mut write) = (Vec::new(), Vec::new());
+        let mut read = Vec::new();
+        let mut write = Vec::new();
         for role in &stored.user.roles {
             budget.examine()?;
             budget.hold(size_of::<String>() + role.len())?;
@@ -53,12 +54,19 @@ impl Permissions {
             for permission in permissions.filter(covers_keys) {
                 budget.hold(RANGE_BYTES + permission.key.len() + permission.range_end.len())?;
                 let range = (permission.key.clone(), exclusive_end(&permission.key, &permission.range_end));
-                let kind = Type::try_from(permission.perm_type);
-                read.extend(matches!(kind, Ok(Type::Read | Type::Readwrite)).then(|| range.clone()));
-                write.extend(matches!(kind, Ok(Type::Write | Type::Readwrite)).then_some(range));
+                match Type::try_from(permission.perm_type) {
+                    Ok(Type::Read) => read.push(range),
+                    Ok(Type::Write) => write.push(range),
+                    Ok(Type::Readwrite) => {
+                        read.push(range.clone());
+                        write.push(range);
+                    }
+                    Err(_) => {}
+                }
             }
         }
-        let (since, roles) = (Some(stored.since.max(settings.since)), stored.user.roles);
+        let since = Some(stored.since.max(settings.since));
+        let roles = stored.user.roles;
         Ok(Permissions { since, roles, read: KeySet::new(read), write: KeySet::new(write), ..empty })
     }
 
@@ -70,6 +78,7 @@ impl Permissions {
     /// Returns whether the user may read or write a range in etcd's notation.
     pub(super) fn covers(&self, role: Role, key: &[u8], range_end: &[u8]) -> bool {
         let KeySet(ranges) = if role == Role::Read { &self.read } else { &self.write };
+        // Only the last range that starts at or before the key can contain it.
         let first = ranges.partition_point(|(start, _)| **start <= *key).saturating_sub(1);
         keys::covers(ranges[first..].iter().cloned(), key, &exclusive_end(key, range_end))
     }
@@ -77,7 +86,9 @@ impl Permissions {
     /// Returns the end of the range that lets the user write a key.
     pub(super) fn write_end(&self, key: &[u8]) -> Option<Bytes> {
         let KeySet(ranges) = &self.write;
-        ranges[..ranges.partition_point(|(start, _)| **start <= *key)].last().map(|(_, end)| end.clone())
+        let started = ranges.partition_point(|(start, _)| **start <= *key);
+        let (_, end) = ranges[..started].last()?;
+        Some(end.clone())
     }
 
     /// Returns whether the user may write every key. No key is empty.
@@ -102,12 +113,18 @@ struct KeySet(Vec<(Bytes, Bytes)>);
 impl KeySet {
     fn new(mut ranges: Vec<(Bytes, Bytes)>) -> Self {
         ranges.sort();
+        // `dedup_by` passes each range together with the last one that it has kept, and drops the range after true.
         ranges.dedup_by(|(start, end), (_, merged_end)| {
-            let touches = merged_end.is_empty() || start <= merged_end;
-            if touches && !merged_end.is_empty() && (end.is_empty() || end > merged_end) {
+            if merged_end.is_empty() {
+                return true;
+            }
+            if start > merged_end {
+                return false;
+            }
+            if end.is_empty() || end > merged_end {
                 *merged_end = end.clone();
             }
-            touches
+            true
         });
         KeySet(ranges)
     }

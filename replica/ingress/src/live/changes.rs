@@ -5,6 +5,16 @@
 //!
 //! Each query is filed under prefixes of what it has read. A write thus costs one lookup for each length of a prefix
 //! that is in use, however many queries wait.
+//!
+//! ```text
+//! query   has read        is filed under
+//! 1       a/  up to a0    "a/"
+//! 2       a/1 up to a/5   "a/"
+//! 3       b   up to d     ""
+//! ```
+//!
+//! The lengths 0 and 2 are in use, so a write to `a/7` looks up `""` and `"a/"`. That finds all three queries, and the
+//! comparison with their reads wakes only the first.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,8 +54,10 @@ impl Changes {
     /// Reports an applied block.
     pub fn record(&self, height: Height, changed: &Changed) {
         let mut state = self.lock();
-        if height != state.applied.next() || *changed == Changed::Everything {
-            return state.reset(height);
+        let is_next = height == state.applied.next();
+        if !is_next || *changed == Changed::Everything {
+            state.reset(height);
+            return;
         }
         state.applied = height;
         if *changed != Changed::NOTHING {
@@ -64,18 +76,23 @@ impl Changes {
 
     /// Returns a future that completes once a block above `height` may have changed what a query has read.
     pub(super) fn after(&self, height: Height, reads: &ReadSet) -> impl Future<Output = ()> + Send + use<> {
-        let ((sender, woken), mut state) = (oneshot::channel(), self.lock());
+        let (sender, woken) = oneshot::channel();
+        let mut state = self.lock();
         state.last_number += 1;
-        let guard = Waiting(self.clone(), state.last_number);
+        let number = state.last_number;
+        let guard = WaitGuard { changes: self.clone(), number };
         let later = state.recent.iter().rev().take_while(|(changed_at, _)| *changed_at > height);
         let later: Vec<Changed> = later.map(|(_, changed)| changed.clone()).collect();
+        // Below the floor, some changes are unknown. The sender is then dropped, which wakes the query at once.
         if height >= state.floor {
-            state.insert(guard.1, reads, sender);
+            state.insert(number, reads, sender);
         }
-        // The core thread must not wait for this comparison.
+
+        // The blocks that were applied while the query ran may have outdated it already. The core thread must not wait
+        // for this comparison.
         drop(state);
         if later.iter().any(|changed| changed.affects(reads)) {
-            self.lock().remove(guard.1);
+            self.lock().remove(number);
         }
         async move {
             let _guard = guard;
@@ -88,45 +105,61 @@ impl Changes {
     }
 }
 
-struct Waiting(Changes, u64);
+/// Removes a waiting query when its future is dropped.
+struct WaitGuard {
+    changes: Changes,
+    number: u64,
+}
 
-impl Drop for Waiting {
+impl Drop for WaitGuard {
     fn drop(&mut self) {
-        self.0.lock().remove(self.1);
+        self.changes.lock().remove(self.number);
     }
 }
 
 impl State {
+    /// Forgets all changes, and wakes all queries by dropping their senders.
     fn reset(&mut self, height: Height) {
         *self = State { applied: height, floor: height, last_number: self.last_number, ..State::default() };
     }
 
+    /// Adds a block to the recent changes, and drops the oldest ones beyond [`RECENT_BYTES_MAX`].
     fn keep(&mut self, height: Height, changed: Changed) {
         self.recent_bytes += kept_bytes(&changed);
         self.recent.push_back((height, changed));
         while self.recent_bytes > RECENT_BYTES_MAX
             && let Some((height, changed)) = self.recent.pop_front()
         {
-            (self.floor, self.recent_bytes) = (height, self.recent_bytes - kept_bytes(&changed));
+            self.floor = height;
+            self.recent_bytes -= kept_bytes(&changed);
         }
     }
 
+    /// Wakes the queries that have read one of the changed places.
     fn wake(&mut self, changed: &Changed) {
-        let (mut compared, mut woken) = (0, Vec::new());
-        for place in changed.places().into_iter().flatten() {
+        let Some(places) = changed.places() else { return };
+        let mut compared_bytes = 0;
+        let mut woken = Vec::new();
+        for place in places {
             if self.waiting.is_empty() {
                 return;
             }
-            for (hash, _) in hashes(place).zip(&self.lengths).filter(|(_, count)| **count > 0) {
+            // The hashes come in the order of their prefixes' lengths, like the counts.
+            for (hash, prefix_count) in hashes(place).zip(&self.lengths) {
+                if *prefix_count == 0 {
+                    continue;
+                }
                 for (_, number) in self.by_prefix.range((hash, 0)..=(hash, u64::MAX)) {
-                    let reads = &self.waiting[number].0;
-                    compared += reads.as_bytes().len();
-                    if compared > COMPARED_BYTES_MAX || reads.contains(place) {
+                    let (reads, _) = &self.waiting[number];
+                    compared_bytes += reads.as_bytes().len();
+                    if compared_bytes > COMPARED_BYTES_MAX || reads.contains(place) {
                         woken.push(*number);
                     }
                 }
             }
-            woken.drain(..).for_each(|number| self.remove(number));
+            for number in woken.drain(..) {
+                self.remove(number);
+            }
         }
     }
 
@@ -139,6 +172,7 @@ impl State {
         self.waiting.insert(number, (reads.clone(), sender));
     }
 
+    /// Removes a query, which wakes it.
     fn remove(&mut self, number: u64) {
         let Some((reads, _)) = self.waiting.remove(&number) else { return };
         for prefix in reads.prefixes() {
@@ -149,7 +183,10 @@ impl State {
 }
 
 fn kept_bytes(changed: &Changed) -> usize {
-    BLOCK_OVERHEAD + if let Changed::Places(places) = changed { places.len() } else { 0 }
+    match changed {
+        Changed::Places(places) => BLOCK_OVERHEAD + places.len(),
+        Changed::Everything => BLOCK_OVERHEAD,
+    }
 }
 
 /// Iterates over the FNV-1a hashes of all prefixes, from the empty one. A collision costs only a comparison.

@@ -17,7 +17,7 @@ use lockstep_wire::Refusal;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep_until};
 
-use super::share::{Held, Share};
+use super::share::{Share, ShareCharge};
 use super::source::{Run, Source};
 
 /// The live queries that run at a time. An ordinary query thus never waits behind thousands of them.
@@ -38,17 +38,26 @@ pub(super) struct Feeds {
 
 struct Feed {
     updates: watch::Sender<Update>,
-    /// The number of runs that have started, and the fingerprint of the last one once it has ended.
-    progress: Mutex<(u64, Option<Digest>)>,
+    progress: Mutex<Progress>,
     /// Asks for a run although nothing is known to have changed.
     wanted: Notify,
     /// The shares of the clients that have joined, by their addresses. Each run takes a turn from one of them.
     shares: Mutex<HashMap<usize, Weak<Share>>>,
 }
 
+#[derive(Clone, Copy)]
+struct Progress {
+    /// The number of runs that have started.
+    runs: u64,
+    /// The fingerprint of the last run, once it has ended.
+    fingerprint: Option<Digest>,
+}
+
 impl Feed {
+    /// Adds a subscriber, and returns its end of the updates.
     fn add(&self, share: &Arc<Share>) -> watch::Receiver<Update> {
         let mut shares = lock(&self.shares);
+        // Drop the clients that have left, but only when the map would otherwise grow.
         if shares.len() == shares.capacity() {
             shares.retain(|_, share| share.strong_count() > 0);
         }
@@ -57,7 +66,7 @@ impl Feed {
     }
 }
 
-/// The last word of a feed.
+/// The newest value that a feed has published.
 #[derive(Clone)]
 pub(super) enum Update {
     /// The number of a run, and its result.
@@ -67,15 +76,15 @@ pub(super) enum Update {
     Refused(Refusal),
 }
 
-/// A subscriber's place at a feed.
-pub(super) struct Membership {
+/// A subscriber's end of a feed.
+pub(super) struct FeedReceiver {
     pub updates: watch::Receiver<Update>,
     /// The number of runs that had started when it joined.
     pub runs_before: u64,
 }
 
 /// The result of a subscriber's own read, with its memory, and what follows.
-pub(super) type Joined = (Result<Bytes, Failure>, Held, Membership);
+pub(super) type Joined = (Result<Bytes, Failure>, ShareCharge, FeedReceiver);
 
 impl Feeds {
     pub fn new(source: Source) -> Self {
@@ -83,35 +92,53 @@ impl Feeds {
     }
 
     /// Runs a query for a new subscriber, and finds or starts its feed.
-    pub async fn join(self: Arc<Self>, caller: Caller, query: Bytes, mut held: Held) -> Result<Joined, Refusal> {
-        let run = self.run(&caller, &query, std::slice::from_ref(&held.share)).await?;
-        held.resize(run.bytes())?;
-        let (key, fingerprint) = (key(&caller, &query, run.is_private), Some(run.fingerprint()));
+    pub async fn join(
+        self: Arc<Self>,
+        caller: Caller,
+        query: Bytes,
+        mut charge: ShareCharge,
+    ) -> Result<Joined, Refusal> {
+        let run = self.run(&caller, &query, std::slice::from_ref(&charge.share)).await?;
+        charge.resize(run.bytes())?;
+        let key = key(&caller, &query, run.is_private);
+        let fingerprint = Some(run.fingerprint());
+
         let mut by_key = lock(&self.by_key);
         if let Some(feed) = by_key.get(&key) {
-            let (runs_before, current) = *lock(&feed.progress);
-            if current != fingerprint {
+            let progress = *lock(&feed.progress);
+            // If the feed's last run differs from the subscriber's, the feed may be waiting for other changes.
+            if progress.fingerprint != fingerprint {
                 feed.wanted.notify_one();
             }
-            let updates = feed.add(&held.share);
-            return Ok((run.result, held, Membership { updates, runs_before }));
+            let updates = feed.add(&charge.share);
+            return Ok((run.result, charge, FeedReceiver { updates, runs_before: progress.runs }));
         }
-        let own = held.another(FEED_BYTES + query.len() + run.bytes())?;
+
+        let feed_charge = charge.another(FEED_BYTES + query.len() + run.bytes())?;
         let feed = Arc::new(Feed {
             updates: watch::Sender::new(Update::Result(0, Ok(Bytes::new()))),
-            progress: Mutex::new((0, fingerprint)),
+            progress: Mutex::new(Progress { runs: 0, fingerprint }),
             wanted: Notify::new(),
             shares: Mutex::default(),
         });
-        let updates = feed.add(&held.share);
+        let updates = feed.add(&charge.share);
         by_key.insert(key, Arc::clone(&feed));
-        let task = Task { feeds: Arc::clone(&self), feed, key, caller, query, is_private: run.is_private, held: own };
+        let task = Task {
+            feeds: Arc::clone(&self),
+            feed,
+            key,
+            caller,
+            query,
+            is_private: run.is_private,
+            charge: feed_charge,
+        };
         tokio::spawn(task.serve(run.outdated));
-        Ok((run.result, held, Membership { updates, runs_before: 0 }))
+        Ok((run.result, charge, FeedReceiver { updates, runs_before: 0 }))
     }
 
     /// Runs a query once any of the shares has a turn. There must be at least one.
     async fn run(&self, caller: &Caller, query: &Bytes, shares: &[Arc<Share>]) -> Result<Run, Refusal> {
+        // Only the first permit is kept. The waits for the other shares end with this statement.
         let _own_turn = select_all(shares.iter().map(|share| Box::pin(share.turns.acquire()))).await.0;
         let _turn = self.turns.acquire().await;
         // The box keeps the state of a read out of the thousands of tasks that only wait.
@@ -119,6 +146,7 @@ impl Feeds {
     }
 }
 
+/// The task of one feed.
 struct Task {
     feeds: Arc<Feeds>,
     feed: Arc<Feed>,
@@ -127,10 +155,11 @@ struct Task {
     caller: Caller,
     query: Bytes,
     is_private: bool,
-    held: Held,
+    charge: ShareCharge,
 }
 
 impl Task {
+    /// Runs the query whenever it is outdated, until the feed has no subscribers, is split or is refused.
     async fn serve(mut self, mut outdated: BoxFuture<'static, ()>) {
         let mut not_before = Instant::now();
         let last = loop {
@@ -157,16 +186,20 @@ impl Task {
         self.feed.updates.send_replace(last);
     }
 
+    /// Removes the feed if it has no subscribers, and returns whether it did.
     fn leave_if_unused(&self) -> bool {
+        // The lock keeps a subscriber from joining between the check and the removal.
         let mut by_key = lock(&self.feeds.by_key);
         self.feed.updates.is_closed() && by_key.remove(&self.key).is_some()
     }
 
+    /// Runs the query and publishes its result. Returns the wait for the next run, or the update that ends the feed.
     async fn run(&mut self) -> Result<BoxFuture<'static, ()>, Update> {
         let number = {
             let mut progress = lock(&self.feed.progress);
-            *progress = (progress.0 + 1, None);
-            progress.0
+            progress.runs += 1;
+            progress.fingerprint = None;
+            progress.runs
         };
         // The task itself keeps the first subscriber's share alive.
         let shares: Vec<_> = lock(&self.feed.shares).values().filter_map(Weak::upgrade).take(SPONSORS).collect();
@@ -174,14 +207,15 @@ impl Task {
         if run.is_private && !self.is_private {
             return Err(Update::Split);
         }
-        // Each subscriber then pays for its own read, so only one that lacks the memory is refused.
-        self.held.resize(FEED_BYTES + self.query.len() + run.bytes()).map_err(|_| Update::Split)?;
-        lock(&self.feed.progress).1 = Some(run.fingerprint());
+        // After a split, each subscriber pays for its own read, so only one that lacks the memory is refused.
+        self.charge.resize(FEED_BYTES + self.query.len() + run.bytes()).map_err(|_| Update::Split)?;
+        lock(&self.feed.progress).fingerprint = Some(run.fingerprint());
         self.feed.updates.send_replace(Update::Result(number, run.result));
         Ok(run.outdated)
     }
 }
 
+/// Returns the key of a feed. Callers with the same role get the same key, unless the result is private.
 fn key(caller: &Caller, query: &[u8], is_private: bool) -> Digest {
     let own = Digest::of_parts(&[caller.digest().as_bytes(), caller.claims().as_bytes()]);
     let audience = if is_private { own } else { Digest::ZERO };

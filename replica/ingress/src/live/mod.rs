@@ -28,9 +28,9 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 pub use changes::Changes;
-use feed::{Feeds, Membership, Update};
+use feed::{FeedReceiver, Feeds, Update};
 pub use share::Share;
-use share::{BEYOND_SHARE, Held, Quota};
+use share::{BEYOND_SHARE, Quota, ShareCharge};
 use source::Source;
 
 use crate::access::Access;
@@ -69,10 +69,12 @@ pub struct Live {
 impl Live {
     /// Returns the live queries of a backend that has none yet.
     pub fn new(backend: Backend) -> Self {
-        let of_visitors = Arc::new(Quota::new(match &backend {
+        let visitor_bytes = match &backend {
+            // Visitors must leave some of the pool for the watches of the service's own clients.
             Backend::Replica(ingress) => ingress.limits.bytes(Pool::Watches) / 4 * 3,
             Backend::Gateway(_) => GATEWAY_BYTES,
-        }));
+        };
+        let of_visitors = Arc::new(Quota::new(visitor_bytes));
         Live { feeds: Arc::new(Feeds::new(Source::new(&backend))), backend, of_visitors }
     }
 
@@ -92,79 +94,114 @@ impl Live {
         share: &Arc<Share>,
         queries: Vec<Bytes>,
     ) -> Result<BoxStream<'static, Result<News, WatchError>>, CallError> {
-        if self.backend.accepting(None).map_err(CallError::Refused)? != MachineKind::Wasm {
+        let machine = self.backend.accepting(None).map_err(CallError::Refused)?;
+        if machine != MachineKind::Wasm {
             let detail = "only your own state machine has live queries".into();
             return Err(CallError::Failed(Failure { code: FailureCode::Rejected, detail }));
         }
-        queries.iter().try_for_each(|query| access.check_read(query))?;
+        for query in &queries {
+            access.check_read(query)?;
+        }
+
         let bytes = WATCH_STREAM_BYTES + queries.iter().map(|query| SUBSCRIPTION_BYTES + query.len()).sum::<usize>();
-        let place = share.open_stream().map_err(CallError::Refused)?;
-        let held = Arc::new(Held::new(share, account, bytes).map_err(CallError::Refused)?);
+        let permit = share.open_stream().map_err(CallError::Refused)?;
+        let charge = Arc::new(ShareCharge::new(share, account, bytes).map_err(CallError::Refused)?);
         let caller = access.caller().cloned().unwrap_or_default();
+
         let subscriptions = queries.into_iter().enumerate().map(|(position, query)| {
-            let (feeds, caller, held) = (Arc::clone(&self.feeds), caller.clone(), Arc::clone(&held));
-            let subscription =
-                Subscription { feeds, caller, query, held, membership: None, is_beyond_share: false, last: None };
-            let results = stream::unfold(subscription, |mut it| async move { Some((it.next().await, it)) });
-            results.map(move |next| next.map(|it| News::Result(position, it)).map_err(WatchError::Refused)).boxed()
+            let subscription = Subscription {
+                feeds: Arc::clone(&self.feeds),
+                caller: caller.clone(),
+                query,
+                charge: Arc::clone(&charge),
+                feed: None,
+                is_beyond_share: false,
+                last: None,
+            };
+            subscription.into_stream(position)
         });
-        let signs = vital_signs(self.backend.clone()).inspect(move |_| _ = &place);
-        Ok(stream::select(stream::select_all(subscriptions), signs).boxed())
+        // The closure owns the permit, which thus lasts as long as the stream.
+        let keep_alives = keep_alives(self.backend.clone()).inspect(move |_| _ = &permit);
+        Ok(stream::select(stream::select_all(subscriptions), keep_alives).boxed())
     }
 }
 
+/// One query of a stream.
 struct Subscription {
     feeds: Arc<Feeds>,
     caller: Caller,
     query: Bytes,
     /// The memory of the whole stream.
-    held: Arc<Held>,
-    membership: Option<Membership>,
+    charge: Arc<ShareCharge>,
+    /// `None` while the subscription must join a feed.
+    feed: Option<FeedReceiver>,
+    /// Whether the last result did not fit into the client's share, so that the next attempt must wait.
     is_beyond_share: bool,
     /// The digest of the last result.
     last: Option<Digest>,
 }
 
 impl Subscription {
+    /// Returns the results, each marked with the query's `position` in the stream.
+    fn into_stream(self, position: usize) -> BoxStream<'static, Result<News, WatchError>> {
+        let results = stream::unfold(self, move |mut subscription| async move {
+            let item = match subscription.next().await {
+                Ok(result) => Ok(News::Result(position, result)),
+                Err(refusal) => Err(WatchError::Refused(refusal)),
+            };
+            Some((item, subscription))
+        });
+        results.boxed()
+    }
+
     /// Waits for a result that differs from the last one.
     async fn next(&mut self) -> Result<Result<Bytes, Failure>, Refusal> {
         loop {
-            if std::mem::take(&mut self.is_beyond_share) {
+            if self.is_beyond_share {
+                self.is_beyond_share = false;
                 sleep(BEYOND_SHARE_PAUSE).await;
             }
-            let received = match self.receive().await {
-                // The other queries of the stream go on.
+            let result = match self.receive().await {
+                Ok(Some(result)) => result,
+                Ok(None) => continue,
+                // The refusal becomes a result of this query, so the other queries of the stream go on.
                 Err(refusal) if refusal.message == BEYOND_SHARE => {
-                    (self.membership, self.is_beyond_share) = (None, true);
-                    Some(Err(Failure { code: FailureCode::Busy, detail: BEYOND_SHARE.into() }))
+                    self.feed = None;
+                    self.is_beyond_share = true;
+                    Err(Failure { code: FailureCode::Busy, detail: BEYOND_SHARE.into() })
                 }
-                received => received?,
+                Err(refusal) => return Err(refusal),
             };
-            let Some(result) = received else { continue };
             let digest = Some(source::digest(&result));
-            if std::mem::replace(&mut self.last, digest) != digest {
+            if digest != self.last {
+                self.last = digest;
                 return Ok(result);
             }
         }
     }
 
+    /// Joins a feed, or waits for its next update. Returns `None` if the update has no result for this subscriber.
     async fn receive(&mut self) -> Result<Option<Result<Bytes, Failure>>, Refusal> {
-        let Some(Membership { updates, runs_before }) = &mut self.membership else {
+        let Some(FeedReceiver { updates, runs_before }) = &mut self.feed else {
             // A stream whose client does not read is not polled, so it must not hold a turn itself. The set ends the
             // task together with the stream, which pays for the query.
-            let (mut task, held) = (JoinSet::new(), self.held.another(0)?);
-            task.spawn(Arc::clone(&self.feeds).join(self.caller.clone(), self.query.clone(), held));
-            let (result, _held, membership) = task.join_next().await.and_then(Result::ok).ok_or_else(stopping)??;
-            self.membership = Some(membership);
+            let mut task = JoinSet::new();
+            let charge = self.charge.another(0)?;
+            task.spawn(Arc::clone(&self.feeds).join(self.caller.clone(), self.query.clone(), charge));
+            let Some(Ok(joined)) = task.join_next().await else { return Err(stopping()) };
+            let (result, _charge, feed) = joined?;
+            self.feed = Some(feed);
             return Ok(Some(result));
         };
         updates.changed().await.map_err(|_| stopping())?;
         let update = updates.borrow_and_update().clone();
         match update {
-            Update::Result(run, result) => Ok((run > *runs_before).then_some(result)),
+            Update::Result(run, result) if run > *runs_before => Ok(Some(result)),
+            // A run that started before the subscriber joined may be older than the subscriber's own read.
+            Update::Result(..) => Ok(None),
             Update::Refused(refusal) => Err(refusal),
             Update::Split => {
-                self.membership = None;
+                self.feed = None;
                 Ok(None)
             }
         }
@@ -172,23 +209,34 @@ impl Subscription {
 }
 
 /// Returns the items that keep an idle stream alive, and an error once the backend would not notice a change.
-fn vital_signs(backend: Backend) -> impl Stream<Item = Result<News, WatchError>> {
+fn keep_alives(backend: Backend) -> impl Stream<Item = Result<News, WatchError>> {
     const CHECKS_PER_SIGN: u64 = KEEP_ALIVE_INTERVAL.as_secs() / CHECK_INTERVAL.as_secs();
     let checks = stream::unfold((backend, StreamHealth::for_queries()), |(backend, mut health)| async move {
-        let checked = match &backend {
-            Backend::Replica(ingress) => {
-                let _ = timeout(CHECK_INTERVAL, ingress.reached(Stage::Draining)).await;
-                let check = |running: &crate::replica::Running| health.check(ingress, &running.published);
-                ingress.running().map_or(Ok(true), check).map_err(WatchError::Unavailable)
-            }
-            Backend::Gateway(gateway) => match timeout(CHECK_INTERVAL, gateway.stopped()).await {
-                Ok(()) => Err(WatchError::Refused(stopping())),
-                Err(_) => Ok(true),
-            },
-        };
+        let checked = check_after_pause(&backend, &mut health).await;
         Some((checked, (backend, health)))
     });
     checks.zip(stream::iter(1..)).filter_map(|(checked, count)| {
-        ready((checked.is_err() || count % CHECKS_PER_SIGN == 0).then(|| checked.map(|_| News::Nothing)))
+        ready(match checked {
+            Err(error) => Some(Err(error)),
+            Ok(()) if count % CHECKS_PER_SIGN == 0 => Some(Ok(News::Nothing)),
+            Ok(()) => None,
+        })
     })
+}
+
+/// Waits for [`CHECK_INTERVAL`] or for the shutdown. Then returns an error if the stream must end.
+async fn check_after_pause(backend: &Backend, health: &mut StreamHealth) -> Result<(), WatchError> {
+    match backend {
+        Backend::Replica(ingress) => {
+            let _ = timeout(CHECK_INTERVAL, ingress.reached(Stage::Draining)).await;
+            if let Some(running) = ingress.running() {
+                health.check(ingress, &running.published).map_err(WatchError::Unavailable)?;
+            }
+            Ok(())
+        }
+        Backend::Gateway(gateway) => {
+            let has_stopped = timeout(CHECK_INTERVAL, gateway.stopped()).await.is_ok();
+            if has_stopped { Err(WatchError::Refused(stopping())) } else { Ok(()) }
+        }
+    }
 }

@@ -35,6 +35,7 @@ impl Quota {
         Quota { used: 0.into(), max }
     }
 
+    /// Returns whether one charge may change from `before` to `after` bytes.
     fn allows(&self, before: usize, after: usize) -> bool {
         after <= before || self.used.load(Relaxed) + (after - before) <= self.max
     }
@@ -52,14 +53,22 @@ pub struct Share {
 
 impl Share {
     pub(super) fn of_visitor(common: &Arc<Quota>) -> Arc<Self> {
-        let (streams, turns) = (Semaphore::new(VISITOR_STREAMS).into(), Semaphore::new(VISITOR_TURNS));
-        Arc::new(Share { own: Quota::new(VISITOR_BYTES), common: Some(Arc::clone(common)), streams, turns })
+        Arc::new(Share {
+            own: Quota::new(VISITOR_BYTES),
+            common: Some(Arc::clone(common)),
+            streams: Arc::new(Semaphore::new(VISITOR_STREAMS)),
+            turns: Semaphore::new(VISITOR_TURNS),
+        })
     }
 
     /// Returns the share of one stream whose caller is no visitor. Only its connection's account bounds its memory.
     pub fn of_stream() -> Arc<Self> {
-        let (streams, turns) = (Semaphore::new(1).into(), Semaphore::new(STREAM_TURNS));
-        Arc::new(Share { own: Quota::new(usize::MAX), common: None, streams, turns })
+        Arc::new(Share {
+            own: Quota::new(usize::MAX),
+            common: None,
+            streams: Arc::new(Semaphore::new(1)),
+            turns: Semaphore::new(STREAM_TURNS),
+        })
     }
 
     pub(super) fn open_stream(&self) -> Result<OwnedSemaphorePermit, Refusal> {
@@ -67,50 +76,56 @@ impl Share {
         Arc::clone(&self.streams).try_acquire_owned().map_err(|_| not_executed(Reason::Overloaded, refusal()))
     }
 
+    /// Records that one charge has changed from `before` to `after` bytes.
     fn count(&self, before: usize, after: usize) {
-        for quota in std::iter::once(&self.own).chain(self.common.as_deref()) {
-            quota.used.fetch_add(after.wrapping_sub(before), Relaxed);
+        // The addition wraps as well, so it subtracts if the charge has shrunk.
+        let difference = after.wrapping_sub(before);
+        self.own.used.fetch_add(difference, Relaxed);
+        if let Some(common) = &self.common {
+            common.used.fetch_add(difference, Relaxed);
         }
     }
 }
 
 /// Memory that counts against a share and an account until it is dropped.
-pub(super) struct Held {
+pub(super) struct ShareCharge {
     pub share: Arc<Share>,
     charge: Charge,
 }
 
-impl Held {
+impl ShareCharge {
     pub fn new(share: &Arc<Share>, account: &Account, bytes: usize) -> Result<Self, Refusal> {
-        let mut held = Held { share: Arc::clone(share), charge: account.empty_charge(Pool::Watches) };
-        let admitted = held.change(bytes, |charge| charge.resize_in_turn(bytes).is_ok());
-        admitted.map(|()| held)
+        let mut new = ShareCharge { share: Arc::clone(share), charge: account.empty_charge(Pool::Watches) };
+        new.change(bytes, |charge| charge.resize_in_turn(bytes).is_ok())?;
+        Ok(new)
     }
 
     /// Returns more memory of the same client.
     pub fn another(&self, bytes: usize) -> Result<Self, Refusal> {
-        Held::new(&self.share, self.charge.account(), bytes)
+        ShareCharge::new(&self.share, self.charge.account(), bytes)
     }
 
     pub fn resize(&mut self, bytes: usize) -> Result<(), Refusal> {
         self.change(bytes, |charge| charge.resize(bytes).is_ok())
     }
 
+    /// Changes the size to `bytes`, if the share's quotas allow that and `resize` gets it from the account.
     fn change(&mut self, bytes: usize, resize: impl FnOnce(&mut Charge) -> bool) -> Result<(), Refusal> {
         let before = self.charge.bytes();
-        let problem = if !self.share.own.allows(before, bytes) {
-            BEYOND_SHARE
-        } else if self.share.common.iter().all(|it| it.allows(before, bytes)) && resize(&mut self.charge) {
-            self.share.count(before, bytes);
-            return Ok(());
-        } else {
-            "there is no memory for further subscriptions here; try another replica"
-        };
-        Err(not_executed(Reason::Overloaded, problem.to_owned()))
+        if !self.share.own.allows(before, bytes) {
+            return Err(not_executed(Reason::Overloaded, BEYOND_SHARE.to_owned()));
+        }
+        let exceeds_common = self.share.common.as_ref().is_some_and(|common| !common.allows(before, bytes));
+        if exceeds_common || !resize(&mut self.charge) {
+            let message = "there is no memory for further subscriptions here; try another replica";
+            return Err(not_executed(Reason::Overloaded, message.to_owned()));
+        }
+        self.share.count(before, bytes);
+        Ok(())
     }
 }
 
-impl Drop for Held {
+impl Drop for ShareCharge {
     fn drop(&mut self) {
         self.share.count(self.charge.bytes(), 0);
     }

@@ -56,14 +56,23 @@ impl Run {
     }
 }
 
+/// Returns a digest by which to tell whether a result has changed.
 pub(super) fn digest(result: &Result<Bytes, Failure>) -> Digest {
-    Digest::of_parts(&[&[result.as_ref().map_or_else(|failure| failure.code as u8, |_| 0)], content(result)])
+    let code = match result {
+        Ok(_) => 0,
+        Err(failure) => failure.code as u8,
+    };
+    Digest::of_parts(&[&[code], content(result)])
 }
 
-fn content((Ok(content) | Err(Failure { detail: content, .. })): &Result<Bytes, Failure>) -> &[u8] {
-    content
+fn content(result: &Result<Bytes, Failure>) -> &[u8] {
+    match result {
+        Ok(reply) => reply,
+        Err(failure) => &failure.detail,
+    }
 }
 
+/// The place where queries run.
 pub(super) enum Source {
     /// The account is for the reads, which must not wait for a subscriber that has stopped reading.
     Replica(Arc<Ingress>, Account),
@@ -105,16 +114,18 @@ impl Source {
             Source::Replica(ingress, account) => {
                 let changes = &ingress.check_accepting(None)?.published.changes;
                 let read = Operation::Trace(Box::new((caller.clone(), query.clone())));
-                let traced = match ingress.submit(account, read, RUN_TIMEOUT, None).await? {
-                    Outcome::Replied { reply } => Traced::decode(&reply).map_err(|it| unexpected(it.to_string()))?,
+                let reply = match ingress.submit(account, read, RUN_TIMEOUT, None).await? {
+                    Outcome::Replied { reply } => reply,
                     outcome => return Err(unexpected(CallError::Unexpected(outcome).to_string())),
                 };
+                let traced = Traced::decode(&reply).map_err(|error| unexpected(error.to_string()))?;
                 let Traced { height, reads, has_read_caller, result } = traced;
-                Ok(Run { result, is_private: has_read_caller, outdated: changes.after(height, &reads).boxed(), reads })
+                let outdated = changes.after(height, &reads).boxed();
+                Ok(Run { result, is_private: has_read_caller, outdated, reads })
             }
             Source::Gateway { gateway, sequence, poller } => {
                 poller.call_once(|| drop(tokio::spawn(poll(Arc::clone(gateway), sequence.clone()))));
-                // The number that this has seen is from before the read.
+                // Subscribe before the read, so that a change during the read also makes its result outdated.
                 let mut sequence = sequence.subscribe();
                 let result = match gateway.read_open(caller, query.clone(), RUN_TIMEOUT).await {
                     Ok(reply) => Ok(reply),
@@ -138,13 +149,17 @@ async fn poll(gateway: Arc<Gateway>, sequence: watch::Sender<Option<u64>>) {
         let mut pause = shortest;
         loop {
             sleep(pause).await;
+            // The channel has no receiver while no query waits.
             if sequence.is_closed() {
                 pause = longest.min(2 * pause);
                 continue;
             }
             let latest = gateway.sequence(RUN_TIMEOUT).await;
-            let is_new =
-                sequence.send_if_modified(|last| std::mem::replace(last, latest) != latest || latest.is_none());
+            let is_new = sequence.send_if_modified(|last| {
+                let has_changed = *last != latest;
+                *last = latest;
+                has_changed || latest.is_none()
+            });
             pause = if is_new && latest.is_some() { shortest } else { longest.min(2 * pause) };
         }
     };
