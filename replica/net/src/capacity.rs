@@ -25,11 +25,12 @@ impl Capacity {
     /// Returns whether to close the connection of a client that has not read or answered for some time. A client that
     /// is merely paused keeps its connection and its watches, unless others need what it holds.
     pub fn gives_up_on(&self, account: &Account, silence: Duration) -> bool {
-        silence >= SILENCE_MAX
-            || account.is_in_the_way_of(Pool::Responses)
-            || (silence >= CONTESTED_SILENCE_MAX
-                && (self.connections.is_reached()
-                    || account.is_in_the_way()
-                    || account.is_in_the_way_of(Pool::Watches)))
+        if silence >= SILENCE_MAX || account.is_in_the_way_of(Pool::Responses) {
+            return true;
+        }
+        if silence < CONTESTED_SILENCE_MAX {
+            return false;
+        }
+        self.connections.is_reached() || account.is_in_the_way() || account.is_in_the_way_of(Pool::Watches)
     }
 }

@@ -85,19 +85,31 @@ impl ClientLimits {
     /// Divides a limit of `memory` bytes and a limit of `files` descriptors.
     pub fn divide(options: &LimitOptions, memory: Option<u64>, files: usize) -> Self {
         let memory = memory.map_or(usize::MAX, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+
+        // The connections for which there are file descriptors.
         let scaled = |connections: usize| (connections * files.min(USUAL_FILES) / USUAL_FILES).max(1);
-        let others @ [spare_connections, peer_connections, metrics_connections] =
-            [SPARE_CONNECTIONS, PEER_CONNECTIONS, METRICS_CONNECTIONS].map(scaled);
+        let spare_connections = scaled(SPARE_CONNECTIONS);
+        let peer_connections = scaled(PEER_CONNECTIONS);
+        let metrics_connections = scaled(METRICS_CONNECTIONS);
         // A quarter is for log segments, snapshot files, outgoing connections and the compiler's pipes.
-        let files_left = (files - files / 4).saturating_sub(others.iter().sum());
-        let (files_left, mib) = ((files_left, ConnectionLimitSource::OpenFiles), memory >> 20);
-        let for_memory = (2 * mib + 4 * mib.saturating_sub(SMALL_MIB)) / if options.has_tls { 2 } else { 1 };
-        let wanted = match options.max_connections {
+        let for_files = (files - files / 4).saturating_sub(spare_connections + peer_connections + metrics_connections);
+
+        // The connections for which there is memory.
+        let mib = memory >> 20;
+        let without_tls = 2 * mib + 4 * mib.saturating_sub(SMALL_MIB);
+        let for_memory = if options.has_tls { without_tls / 2 } else { without_tls };
+
+        // The option replaces the limit that the memory sets, but not the one that the descriptors set.
+        let (wanted, wanted_source) = match options.max_connections {
+            Some(connections) => (connections, ConnectionLimitSource::MaxConnections),
             None if for_memory < CONNECTIONS_MAX => (for_memory, ConnectionLimitSource::Memory),
-            set => (set.unwrap_or(CONNECTIONS_MAX), ConnectionLimitSource::MaxConnections),
+            None => (CONNECTIONS_MAX, ConnectionLimitSource::MaxConnections),
         };
-        let (connections, limit_source) = std::cmp::min_by_key(wanted, files_left, |(limit, _)| *limit);
-        let client_bytes = options.client_memory_bytes.unwrap_or(CLIENT_BYTES_MAX.min(memory / 3)).min(memory / 2);
+        let connections = wanted.min(for_files);
+        let limit_source = if for_files < wanted { ConnectionLimitSource::OpenFiles } else { wanted_source };
+
+        let default_bytes = CLIENT_BYTES_MAX.min(memory / 3);
+        let client_bytes = options.client_memory_bytes.unwrap_or(default_bytes).min(memory / 2);
         // A client waits without an error for a free stream, so its watches must not be able to take them all.
         let watch_streams = pool_bytes(client_bytes, Pool::Watches) / WATCH_STREAM_BYTES;
         ClientLimits {
@@ -130,9 +142,15 @@ pub fn raise_file_limit() -> usize {
     const WANTED: [u64; 2] = [1 << 20, 10_240];
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let current = current.unwrap_or(u64::MAX);
-    let mut higher = WANTED.into_iter().map(|files| files.min(maximum.unwrap_or(u64::MAX))).filter(|it| *it > current);
-    let raised = higher.find(|files| setrlimit(Resource::Nofile, Rlimit { current: Some(*files), maximum }).is_ok());
-    usize::try_from(raised.unwrap_or(current)).unwrap_or(usize::MAX)
+    let mut limit = current;
+    for wanted in WANTED {
+        let files = wanted.min(maximum.unwrap_or(u64::MAX));
+        if files > current && setrlimit(Resource::Nofile, Rlimit { current: Some(files), maximum }).is_ok() {
+            limit = files;
+            break;
+        }
+    }
+    usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]

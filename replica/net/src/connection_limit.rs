@@ -114,7 +114,8 @@ impl ConnectionLimit {
 
     fn record_refusal(&self) {
         self.metric.inc();
-        let (mut refusals, now) = (self.refusals.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
         refusals.count += 1;
         refusals.last = Some(now);
         if refusals.logged.is_some_and(|logged| now - logged < LOG_INTERVAL) {

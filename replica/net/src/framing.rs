@@ -40,6 +40,7 @@ pub fn piecewise_response(first: &[u8], rest_bytes: usize, rest: Responses<Bytes
     with_frames(Outgoing { frames: Some(frames), encode: |piece| piece })
 }
 
+/// Returns the prefix and the first bytes of a message that has `rest_bytes` more.
 fn start_message(start: &[u8], rest_bytes: usize) -> Bytes {
     [&prefix(start.len() + rest_bytes), start].concat().into()
 }
@@ -70,7 +71,8 @@ impl<M> http_body::Body for Outgoing<M> {
         };
         self.frames = None;
         let mut trailers = HeaderMap::new();
-        Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
+        let added = status.add_header(&mut trailers);
+        Poll::Ready(Some(added.map(|()| Frame::trailers(trailers))))
     }
 }
 

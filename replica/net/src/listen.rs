@@ -159,7 +159,9 @@ impl Connection {
 
     /// Makes the caller responsible for yielding, and returns the limit with which it paces the reads.
     pub fn limit_reads(&mut self, bytes: usize) -> ReadLimit {
-        self.read_limit.insert(ReadLimit(Arc::new(AtomicUsize::new(bytes)))).clone()
+        let limit = ReadLimit(Arc::new(AtomicUsize::new(bytes)));
+        self.read_limit = Some(limit.clone());
+        limit
     }
 
     /// Sets the rule that closes the connection after a write has been blocked for some time.
@@ -204,8 +206,10 @@ impl Connection {
             }
             _ => {}
         }
+
         let before = buf.filled().len();
-        let read = if self.read_limit.as_ref().is_some_and(|limit| limit.left() <= SHORT_READ_BYTES) {
+        let is_short_read = self.read_limit.as_ref().is_some_and(|limit| limit.left() <= SHORT_READ_BYTES);
+        let read = if is_short_read {
             let mut part = ReadBuf::new(buf.initialize_unfilled_to(SHORT_READ_BYTES.min(buf.remaining())));
             let read = Pin::new(&mut self.stream).poll_read(cx, &mut part);
             let bytes = part.filled().len();
@@ -217,7 +221,8 @@ impl Connection {
         let bytes = buf.filled().len() - before;
         match &self.read_limit {
             Some(limit) => limit.reset(limit.left().saturating_sub(bytes)),
-            None => self.since_yield = if read.is_pending() { 0 } else { self.since_yield + bytes },
+            None if read.is_pending() => self.since_yield = 0,
+            None => self.since_yield += bytes,
         }
         read.map_ok(|()| bytes)
     }
@@ -245,13 +250,17 @@ impl AsyncRead for Connection {
             buf.put_slice(&self.peeked.split_to(count));
             return Poll::Ready(Ok(()));
         }
+
         let read = self.read_in_turn(cx, buf)?;
         let bytes = if let Poll::Ready(bytes) = read { bytes as u64 } else { 0 };
         let received = self.received.0.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        // A connection whose timeout was deferred is subject to it from its first byte.
+        let is_timed = received > 0 || self.preface_timeout.is_some();
         if received >= PREFACE_BYTES as u64 {
             self.preface_timeout = None;
-        } else if read.is_pending() && (received > 0 || self.preface_timeout.is_some()) {
-            ready!(self.preface_timeout.get_or_insert_with(|| Box::pin(sleep(PREFACE_TIMEOUT))).as_mut().poll(cx));
+        } else if read.is_pending() && is_timed {
+            let timeout = self.preface_timeout.get_or_insert_with(|| Box::pin(sleep(PREFACE_TIMEOUT)));
+            ready!(timeout.as_mut().poll(cx));
             let message = "timed out waiting for the first request";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)));
         }

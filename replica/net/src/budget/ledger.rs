@@ -6,6 +6,15 @@
 //!   threshold). A lone client can use much of the pool, but always leaves room for the next one.
 //! - Connections that wait are served equal numbers of bytes (self-clocked fair queueing). A small request overtakes
 //!   large ones, but cannot starve them.
+//!
+//! For example, new work gets 700 bytes of a pool of 800, and the multiple is 1:
+//!
+//! ```text
+//! request     holds   room   result
+//! A for 400       0    700   A gets it.
+//! A for 100     400    300   A waits, because it holds more than the room that is left.
+//! B for 100       0    300   B gets it, although A has asked first.
+//! ```
 
 use std::collections::BTreeMap;
 use std::task::Waker;
@@ -24,6 +33,7 @@ pub(super) struct Ledger {
     pub holders: usize,
     /// The virtual time in bytes, which advances as waiters are served.
     clock: u64,
+    /// The serial number of the last ticket.
     tickets: u64,
     queue: BTreeMap<Ticket, Waiter>,
 }
@@ -59,7 +69,11 @@ impl Ledger {
     pub fn take(&mut self, claim: Claim, held: usize, bytes: usize) -> bool {
         let free = self.limit.saturating_sub(self.used);
         let fits = match claim {
-            Claim::New => self.take_turn((self.clock + bytes as u64, u64::MAX), held, bytes),
+            Claim::New => {
+                // New work ranks as if it joined the queue, behind every waiter that is due at the same time.
+                let ticket = (self.clock + bytes as u64, u64::MAX);
+                self.take_turn(ticket, held, bytes)
+            }
             Claim::Queued(ticket) => self.take_turn(ticket, held, bytes),
             Claim::Started => bytes <= free && self.is_within_share(held, free),
             Claim::Urgent => bytes <= free,
@@ -67,27 +81,38 @@ impl Ledger {
         };
         if fits {
             self.used += bytes;
-            self.holders += usize::from(held == 0);
+            if held == 0 {
+                self.holders += 1;
+            }
         }
         fits
     }
 
+    /// Returns whether the work with this ticket may be served, and if so advances the virtual time to it.
     fn take_turn(&mut self, ticket: Ticket, held: usize, bytes: usize) -> bool {
-        let is_due = self.has_room(bytes)
-            && self.is_within_share(held, self.room())
-            && self.front().is_none_or(|(front, _)| ticket <= *front);
-        if is_due {
-            self.clock = self.clock.max(ticket.0);
+        if !self.has_room(bytes) || !self.is_within_share(held, self.room()) {
+            return false;
         }
-        is_due
+        if let Some((front, _)) = self.front()
+            && *front < ticket
+        {
+            return false;
+        }
+        let (due_at, _) = ticket;
+        self.clock = self.clock.max(due_at);
+        true
     }
 
+    /// Takes `bytes` back from a connection that has `held`, including them.
     pub fn release(&mut self, held: usize, bytes: usize) {
-        self.holders -= usize::from(held == bytes);
+        if held == bytes {
+            self.holders -= 1;
+        }
         self.used -= bytes;
         self.wake_front();
     }
 
+    /// Adds a waiter to the queue. The more bytes it wants, the later it is due.
     pub fn join(&mut self, account: &Account, bytes: usize, waker: Waker) -> Ticket {
         self.tickets += 1;
         let ticket = (self.clock + bytes as u64, self.tickets);
@@ -103,7 +128,9 @@ impl Ledger {
     /// Wakes the waiter whose turn it is. The waiter takes the memory only when it runs, so a task can replace one
     /// charge by another without losing the memory in between.
     pub fn wake_front(&self) {
-        if let Some((_, waiter)) = self.front().filter(|(_, waiter)| self.has_room(waiter.bytes)) {
+        if let Some((_, waiter)) = self.front()
+            && self.has_room(waiter.bytes)
+        {
             waiter.waker.wake_by_ref();
         }
     }
@@ -125,6 +152,7 @@ impl Ledger {
         bytes > self.limit / 4
     }
 
+    /// Returns the waiter whose turn it is. It skips connections beyond their share, and outsize work without room.
     fn front(&self) -> Option<(&Ticket, &Waiter)> {
         self.queue.iter().find(|(_, Waiter { account, bytes, .. })| {
             self.is_within_share(account.held(self.pool), self.room())
@@ -132,13 +160,16 @@ impl Ledger {
         })
     }
 
+    /// Returns the free bytes for new work, which leaves the last eighth of the pool alone.
     fn room(&self) -> usize {
         (self.limit - self.limit / 8).saturating_sub(self.used)
     }
 
     /// Work that is larger than the pool gets it once it is nearly empty.
     fn has_room(&self, bytes: usize) -> bool {
-        bytes.min(self.limit - self.limit / 4).max(1) <= self.room()
+        let three_quarters = self.limit - self.limit / 4;
+        let needed = bytes.min(three_quarters).max(1);
+        needed <= self.room()
     }
 
     fn is_within_share(&self, held: usize, free: usize) -> bool {

@@ -80,7 +80,8 @@ impl Pool {
 
     /// Returns the index of the pool whose memory this one uses.
     fn index(self) -> usize {
-        (if self == Pool::Streams { Pool::Watches } else { self }) as usize
+        let owner = if self == Pool::Streams { Pool::Watches } else { self };
+        owner as usize
     }
 
     /// Returns the multiple of the free memory up to which a connection gets more. With 1 it gets half of the pool.
@@ -189,11 +190,10 @@ impl Account {
 
     /// Creates the account of a connection from an address.
     pub fn at(budget: &Arc<Budget>, address: Option<IpAddr>) -> Self {
-        let (shares, arrivals) = Default::default();
         Account(Arc::new(Holdings {
             budget: Arc::clone(budget),
-            shares,
-            arrivals,
+            shares: Default::default(),
+            arrivals: AtomicUsize::new(0),
             scans: Semaphore::new(SCANS_MAX).into(),
             address,
             number: RandomState::new().hash_one(()) as u32,
@@ -259,7 +259,8 @@ impl Account {
 
     /// Charges a new stream. A connection's first one beyond its allowance may use the reserve of the pool.
     pub fn admit_stream(&self, bytes: usize) -> Result<Charge, Exhausted> {
-        self.claim(Pool::Streams, if self.held(Pool::Streams) == 0 { Claim::Started } else { Claim::New }, bytes)
+        let claim = if self.held(Pool::Streams) == 0 { Claim::Started } else { Claim::New };
+        self.claim(Pool::Streams, claim, bytes)
     }
 
     /// Charges new work when it is its turn.
@@ -274,12 +275,18 @@ impl Account {
         }
         // A task does the waiting, because a stream whose client does not read is not polled. It would block the
         // queue.
-        let ((mut grant, granted), account) = (oneshot::channel(), self.clone());
+        let (mut grant, granted) = oneshot::channel();
+        let account = self.clone();
         tokio::spawn(async move {
             tokio::select! {
                 biased;
                 () = grant.closed() => {}
-                charge = timeout(within, account.queue(pool, bytes)) => drop(charge.map(|charge| grant.send(charge))),
+                charge = timeout(within, account.queue(pool, bytes)) => {
+                    // After a timeout, the dropped sender tells the caller that there was no room.
+                    if let Ok(charge) = charge {
+                        let _ = grant.send(charge);
+                    }
+                }
             }
         });
         granted.await.map_err(|_| Exhausted)
@@ -299,22 +306,31 @@ impl Account {
 
     /// Returns whether a pool is short, and this connection has at least half as much of it as the average one.
     pub fn is_in_the_way_of(&self, pool: Pool) -> bool {
-        let (held, ledger) = (self.held(pool), self.0.budget.ledger(pool));
-        held > 0 && 2 * held * ledger.holders >= ledger.used && ledger.is_short()
+        let held = self.held(pool);
+        let ledger = self.0.budget.ledger(pool);
+        let has_half_of_average = held > 0 && 2 * held * ledger.holders >= ledger.used;
+        has_half_of_average && ledger.is_short()
     }
 
+    /// Waits behind this connection's other work, and then in the pool's queue, until it gets the charge.
     async fn queue(&self, pool: Pool, bytes: usize) -> Charge {
-        let (share, budget) = (self.share(pool), &*self.0.budget);
+        let share = self.share(pool);
+        let budget = &*self.0.budget;
         let is_outsize = budget.ledger(pool).is_outsize(bytes);
-        let _first = if is_outsize { &share.outsize_line } else { &share.line }.lock().await;
+        let line = if is_outsize { &share.outsize_line } else { &share.line };
+        let _first = line.lock().await;
+
         let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
         let ticket = budget.ledger(pool).join(self, bytes, waker);
-        let _place = Place { budget, pool, ticket };
+        let _guard = QueueGuard { budget, pool, ticket };
         poll_fn(|cx| {
             if !is_outsize {
                 share.first.register(cx.waker());
             }
-            self.claim(pool, Claim::Queued(ticket), bytes).map_or(Poll::Pending, Poll::Ready)
+            match self.claim(pool, Claim::Queued(ticket), bytes) {
+                Ok(charge) => Poll::Ready(charge),
+                Err(Exhausted) => Poll::Pending,
+            }
         })
         .await
     }
@@ -322,7 +338,8 @@ impl Account {
     #[inline]
     fn claim(&self, pool: Pool, claim: Claim, bytes: usize) -> Result<Charge, Exhausted> {
         let mut charge = self.empty_charge(pool);
-        charge.set(claim, bytes).map(|()| charge)
+        charge.set(claim, bytes)?;
+        Ok(charge)
     }
 
     #[inline]
@@ -332,13 +349,13 @@ impl Account {
 }
 
 /// Leaves a pool's queue when it is dropped.
-struct Place<'a> {
+struct QueueGuard<'a> {
     budget: &'a Budget,
     pool: Pool,
     ticket: Ticket,
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
         self.budget.ledger(self.pool).leave(self.ticket);
     }
@@ -350,8 +367,11 @@ impl Drop for Place<'_> {
 pub struct Charge {
     account: Account,
     pool: Pool,
+    /// The bytes from the connection's allowance.
     own: usize,
+    /// The bytes from the pool.
     shared: usize,
+    /// The permit to [grow](Charge::grow) beyond the pool, if this charge has it.
     overdraft: Option<Box<OwnedSemaphorePermit>>,
 }
 
@@ -400,27 +420,34 @@ impl Charge {
 
     /// Waits until the charge has grown or has the overdraft.
     async fn wait_to_grow(&mut self, bytes: usize) {
-        let mut overdraft = pin!(Arc::clone(&self.account.0.budget.overdrafts[self.pool.index()]).acquire_owned());
+        let semaphore = Arc::clone(&self.account.0.budget.overdrafts[self.pool.index()]);
+        let mut overdraft = pin!(semaphore.acquire_owned());
         while self.overdraft.is_none() {
             let permit = timeout(GROW_INTERVAL, &mut overdraft).await;
             if self.resize(bytes).is_ok() {
                 return;
             }
-            self.overdraft = permit.ok().map(|permit| Box::new(permit.expect("the semaphore is never closed")));
+            if let Ok(permit) = permit {
+                self.overdraft = Some(Box::new(permit.expect("the semaphore is never closed")));
+            }
         }
     }
 
+    /// Changes the size to `bytes`. An increase comes entirely from the allowance, or else entirely from the pool.
     fn set(&mut self, claim: Claim, bytes: usize) -> Result<(), Exhausted> {
         if let Some(less) = self.bytes().checked_sub(bytes) {
             self.release(less);
             return Ok(());
         }
-        let (share, more) = (self.account.share(self.pool), bytes - self.bytes());
-        let within_allowance = |own: usize| Some(own + more).filter(|own| *own <= self.pool.allowance());
+        let share = self.account.share(self.pool);
+        let more = bytes - self.bytes();
+        let within_allowance = |own: usize| if own + more <= self.pool.allowance() { Some(own + more) } else { None };
         if share.own.fetch_update(Relaxed, Relaxed, within_allowance).is_ok() {
             self.own += more;
             return Ok(());
         }
+
+        // New work must not overtake the work of its own connection that is waiting.
         if claim == Claim::New && share.line.try_lock().is_err() {
             return Err(Exhausted);
         }
@@ -435,16 +462,27 @@ impl Charge {
         Ok(())
     }
 
+    /// Gives bytes back, to the pool first and then to the allowance.
     fn release(&mut self, bytes: usize) {
-        let (share, shared) = (self.account.share(self.pool), bytes.min(self.shared));
-        (self.own, self.shared) = (self.own - (bytes - shared), self.shared - shared);
-        if shared > 0 {
+        let share = self.account.share(self.pool);
+        let to_pool = bytes.min(self.shared);
+        let to_allowance = bytes - to_pool;
+        self.own -= to_allowance;
+        self.shared -= to_pool;
+        if to_pool > 0 {
             let mut ledger = self.account.0.budget.ledger(self.pool);
-            ledger.release(share.held.fetch_sub(shared, Relaxed), shared);
-            self.overdraft.take_if(|_| ledger.used <= ledger.limit / 4 * 3 || self.shared <= self.pool.allowance());
+            let held_before = share.held.fetch_sub(to_pool, Relaxed);
+            ledger.release(held_before, to_pool);
+            if self.overdraft.is_some() {
+                let pool_has_room = ledger.used <= ledger.limit / 4 * 3;
+                let is_small = self.shared <= self.pool.allowance();
+                if pool_has_room || is_small {
+                    self.overdraft = None;
+                }
+            }
         }
-        if bytes > shared {
-            share.own.fetch_sub(bytes - shared, Relaxed);
+        if to_allowance > 0 {
+            share.own.fetch_sub(to_allowance, Relaxed);
             share.first.wake();
         }
     }

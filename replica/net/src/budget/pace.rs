@@ -16,19 +16,32 @@ const TIMEOUTS_MAX: usize = 4;
 /// The progress of a connection while one of its messages arrives.
 pub struct Pace {
     account: Account,
+    /// The bytes that must arrive between two checks.
     bytes_min: usize,
-    /// The time of the next check, and the connection's bytes at the previous one.
-    next: (Instant, usize),
-    /// The timeouts that have passed, and the connection's bytes at the last one.
-    timeouts: (usize, usize),
+    /// The time of the next check.
+    check_at: Instant,
+    /// The bytes that the connection had received at the previous check.
+    arrived_at_check: usize,
+    /// The number of timeouts that have passed.
+    timeouts: usize,
+    /// The bytes that the connection had received at the last timeout.
+    arrived_at_timeout: usize,
 }
 
 impl Pace {
     /// Starts to follow the message that has this charge.
     pub fn of(message: &Charge) -> Self {
         let account = message.account.clone();
-        let next = next_check(&account);
-        Pace { next, timeouts: (0, next.1), account, bytes_min: (message.bytes() / PARTS).max(1) }
+        let check_at = Instant::now() + STALL_TIMEOUT;
+        let arrived = account.0.arrivals.load(Relaxed);
+        Pace {
+            account,
+            bytes_min: (message.bytes() / PARTS).max(1),
+            check_at,
+            arrived_at_check: arrived,
+            timeouts: 0,
+            arrived_at_timeout: arrived,
+        }
     }
 
     /// Records bytes that have arrived.
@@ -40,26 +53,29 @@ impl Pace {
     /// Returns whether a message that has timed out gets another period. Messages that share a slow connection all end
     /// late, so it does if the connection is fast enough to finish those that have their turn.
     pub fn extend(&mut self) -> bool {
-        let (count, before) = self.timeouts;
-        self.timeouts = (count + 1, self.account.0.arrivals.load(Relaxed));
-        let needed = (self.account.held(Pool::Messages) / TIMEOUTS_MAX).max(self.bytes_min * PARTS);
-        count + 1 < TIMEOUTS_MAX && self.timeouts.1.wrapping_sub(before) > needed
+        let arrived = self.account.0.arrivals.load(Relaxed);
+        let progress = arrived.wrapping_sub(self.arrived_at_timeout);
+        self.arrived_at_timeout = arrived;
+        self.timeouts += 1;
+
+        let message_bytes = self.bytes_min * PARTS;
+        let needed = (self.account.held(Pool::Messages) / TIMEOUTS_MAX).max(message_bytes);
+        self.timeouts < TIMEOUTS_MAX && progress > needed
     }
 
     /// Waits for the next part of the message, unless the connection is too slow and in the way.
     pub async fn receive<T>(&mut self, mut part: impl Future<Output = T> + Unpin) -> Result<T, Exhausted> {
         loop {
-            if let Ok(part) = timeout_at(self.next.0, &mut part).await {
+            if let Ok(part) = timeout_at(self.check_at, &mut part).await {
                 return Ok(part);
             }
-            let (_, before) = std::mem::replace(&mut self.next, next_check(&self.account));
-            if self.next.1.wrapping_sub(before) < self.bytes_min && self.account.is_in_the_way_of(Pool::Messages) {
+            self.check_at = Instant::now() + STALL_TIMEOUT;
+            let arrived = self.account.0.arrivals.load(Relaxed);
+            let progress = arrived.wrapping_sub(self.arrived_at_check);
+            self.arrived_at_check = arrived;
+            if progress < self.bytes_min && self.account.is_in_the_way_of(Pool::Messages) {
                 return Err(Exhausted);
             }
         }
     }
-}
-
-fn next_check(account: &Account) -> (Instant, usize) {
-    (Instant::now() + STALL_TIMEOUT, account.0.arrivals.load(Relaxed))
 }

@@ -36,7 +36,7 @@ impl Account {
     pub fn room_for_write(&self) -> Option<usize> {
         let ledger = self.0.budget.ledger(Pool::Responses);
         let tolerated = if self.held(Pool::Responses) > 0 { ledger.limit } else { ledger.limit.saturating_mul(2) };
-        (ledger.used > tolerated).then_some(WRITE_REPLY_BYTES)
+        if ledger.used > tolerated { Some(WRITE_REPLY_BYTES) } else { None }
     }
 
     /// Returns the result of `read` once there is room for the size that it reports. The caller must have the response
@@ -48,6 +48,7 @@ impl Account {
     {
         let mut turn: Option<Charge> = None;
         loop {
+            // The block drops a result that does not fit, so that it takes no memory during the wait.
             let bytes = {
                 let (result, bytes) = read().await?;
                 // The data may have grown during the wait.
@@ -61,22 +62,23 @@ impl Account {
         }
     }
 
+    /// Ties a charge to the bytes, which release it with their last reference. Returns `None` if the claim fails.
     #[inline]
     fn attach(&self, claim: Claim, bytes: Bytes) -> Option<Bytes> {
         if bytes.len() <= SMALL_REPLY_BYTES {
             return Some(bytes);
         }
         let _charge = self.claim(Pool::Responses, claim, bytes.len()).ok()?;
-        Some(Bytes::from_owner(Held { bytes, _charge }))
+        Some(Bytes::from_owner(ChargedBytes { bytes, _charge }))
     }
 }
 
-struct Held {
+struct ChargedBytes {
     bytes: Bytes,
     _charge: Charge,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for ChargedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -102,16 +102,22 @@ impl Messages {
         if !self.has_more().await? {
             return Ok(None);
         }
-        (self.is_timed, self.timer) = (true, None);
+
+        // The timeout starts anew with the first byte of each message.
+        self.is_timed = true;
+        self.timer = None;
         let start = self.rest.clone();
         let mut prefix = [0; PREFIX_BYTES];
         self.read(PREFIX_BYTES, &mut prefix[..]).await?;
         let [flag, length @ ..] = prefix;
         let length = u32::from_be_bytes(length) as usize;
         self.check(flag, length)?;
+
         let charge = self.account.wait(Pool::Messages, PREFIX_BYTES + length).await?;
+        // The wait for memory does not count against the sender.
         self.timer = None;
         let framed = if start.len() >= PREFIX_BYTES + length {
+            // The whole message is in one buffer, so it needs no copy.
             self.rest = self.rest.slice(length..);
             start.slice(..PREFIX_BYTES + length)
         } else {
@@ -122,9 +128,13 @@ impl Messages {
             self.read(length, &mut framed).await?;
             framed.into()
         };
-        (self.is_timed, self.timer, self.pace) = (false, None, None);
+        self.is_timed = false;
+        self.timer = None;
+        self.pace = None;
+
         let message = Message { framed, charge };
-        if flag == 0 { Ok(Some(message)) } else { Box::pin(self.inflate(message)).await.map(Some) }
+        let is_compressed = flag != 0;
+        if is_compressed { Box::pin(self.inflate(message)).await.map(Some) } else { Ok(Some(message)) }
     }
 
     /// Returns a body for tonic, whose errors pass through `describe`, and a guard. The guard holds the charge of the
@@ -135,16 +145,20 @@ impl Messages {
             let Some(Message { framed, charge }) = messages.next().await? else { return Ok(None) };
             {
                 let mut largest = largest.lock().unwrap_or_else(PoisonError::into_inner);
-                let charge = largest.take().filter(|held| held.bytes() > charge.bytes()).unwrap_or(charge);
-                messages.is_timed = largest.insert(charge).bytes() > LARGE_MESSAGE_BYTES;
-                messages.pace = largest.as_ref().filter(|_| messages.is_timed).map(Pace::of).map(Box::new);
+                let previous = largest.take();
+                let larger = previous.filter(|previous| previous.bytes() > charge.bytes()).unwrap_or(charge);
+                messages.is_timed = larger.bytes() > LARGE_MESSAGE_BYTES;
+                messages.pace = if messages.is_timed { Some(Box::new(Pace::of(&larger))) } else { None };
+                *largest = Some(larger);
             }
             Ok(Some((Frame::data(framed), (messages, largest))))
         };
         let frames = futures::stream::try_unfold((self, Arc::clone(&largest)), next);
-        (Body::new(StreamBody::new(futures::TryStreamExt::map_err(frames, describe))), largest)
+        let frames = futures::TryStreamExt::map_err(frames, describe);
+        (Body::new(StreamBody::new(frames)), largest)
     }
 
+    /// Checks the compression flag and the length in a message's prefix.
     fn check(&self, flag: u8, length: usize) -> Result<(), Status> {
         match (flag, self.encoding) {
             (0, _) | (1, Encoding::Gzip) => {}
@@ -159,16 +173,21 @@ impl Messages {
         Ok(())
     }
 
+    /// Decompresses a message in steps. The charge grows before the buffer does.
     async fn inflate(&mut self, compressed: Message) -> Result<Message, Status> {
-        let (input, limit) = (compressed.bytes(), self.bytes_max);
+        let input = compressed.bytes();
+        let limit = self.bytes_max;
         let mut inflater = MultiGzDecoder::new(&input[..]);
-        let (mut framed, mut charge) = (vec![0; PREFIX_BYTES], self.account.empty_charge(Pool::Messages));
+        let mut framed = vec![0; PREFIX_BYTES];
+        let mut charge = self.account.empty_charge(Pool::Messages);
         // Most messages are small, so the steps start small. The inflater needs a charge only if it outlives a turn.
         let mut step = 1 << 10;
         loop {
             if framed.capacity() < framed.len() + step {
-                let capacity = (2 * framed.len()).min(PREFIX_BYTES + limit).max(framed.len() + step);
-                charge.grow(capacity + if step == INFLATE_STEP_BYTES { INFLATER_BYTES } else { 0 }).await?;
+                let doubled = (2 * framed.len()).min(PREFIX_BYTES + limit);
+                let capacity = doubled.max(framed.len() + step);
+                let inflater_bytes = if step == INFLATE_STEP_BYTES { INFLATER_BYTES } else { 0 };
+                charge.grow(capacity + inflater_bytes).await?;
                 framed.reserve_exact(capacity - framed.len());
             }
             let read = inflater.by_ref().take(step as u64).read_to_end(&mut framed);
@@ -186,6 +205,7 @@ impl Messages {
             }
             step = (2 * step).min(INFLATE_STEP_BYTES);
         }
+
         let length = u32::try_from(framed.len() - PREFIX_BYTES).expect("the limit fits in u32");
         framed[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
         framed.shrink_to_fit();
@@ -193,6 +213,7 @@ impl Messages {
         Ok(Message { framed: framed.into(), charge })
     }
 
+    /// Copies exactly `bytes` bytes from the body.
     async fn read(&mut self, mut bytes: usize, mut into: impl BufMut) -> Result<(), Status> {
         while bytes > 0 {
             if !self.has_more().await? {
@@ -215,7 +236,8 @@ impl Messages {
                 if frame.is_ready() || !self.is_timed {
                     return frame.map(Ok);
                 }
-                ready!(self.timer.get_or_insert_with(|| Box::pin(sleep(RECEIVE_TIMEOUT))).as_mut().poll(cx));
+                let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(RECEIVE_TIMEOUT)));
+                ready!(timer.as_mut().poll(cx));
                 Poll::Ready(Err(RECEIVE_TIMEOUT))
             });
             let frame = match &mut self.pace {
@@ -224,18 +246,25 @@ impl Messages {
             };
             let frame = match frame {
                 Ok(frame) => frame,
-                Err(_) if self.pace.as_mut().is_some_and(|pace| pace.extend()) => {
-                    self.timer = None;
-                    continue;
-                }
                 Err(limit) => {
+                    if let Some(pace) = &mut self.pace
+                        && pace.extend()
+                    {
+                        self.timer = None;
+                        continue;
+                    }
                     return Err(Status::deadline_exceeded(format!(
                         "the request did not arrive completely within {limit:?}"
                     )));
                 }
             };
-            let Some(Ok(bytes)) = frame.transpose()?.map(Frame::into_data) else { return Ok(false) };
-            self.pace.iter().for_each(|pace| pace.count(bytes.len()));
+
+            let Some(frame) = frame else { return Ok(false) };
+            // A frame without data has the trailers, which also end the body.
+            let Ok(bytes) = frame?.into_data() else { return Ok(false) };
+            if let Some(pace) = &self.pace {
+                pace.count(bytes.len());
+            }
             self.rest = bytes;
         }
         Ok(true)

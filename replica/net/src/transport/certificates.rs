@@ -173,10 +173,13 @@ impl Tls {
     }
 
     async fn handshake(&self, port: Port, connection: Connection) -> io::Result<Secured<Connection>> {
-        let (material, address) = (self.certificates.current(), connection.address());
+        let material = self.certificates.current();
+        let address = connection.address();
         let capacity = if port == Port::Clients { CLIENT_BUFFER_BYTES } else { READ_BUFFER_BYTES };
-        let etcd = self.etcd.get().filter(|_| port == Port::Clients);
-        let config = etcd.map_or_else(|| material.server_config(port), |guests| material.etcd_server_config(*guests));
+        let config = match self.etcd.get() {
+            Some(guests) if port == Port::Clients => material.etcd_server_config(*guests),
+            _ => material.server_config(port),
+        };
         let handshake = TlsAcceptor::from(config).accept(BufReader::with_capacity(capacity, connection));
         let (error, socket) = match timeout(HANDSHAKE_TIMEOUT, handshake.into_fallible()).await {
             Ok(Ok(mut stream)) => {
@@ -188,6 +191,7 @@ impl Tls {
             Ok(Err((error, socket))) => (error, Some(socket)),
             Err(elapsed) => (elapsed.into(), None),
         };
+
         self.record_failure(port, address, &explain(&error).unwrap_or_else(|| error.to_string()));
         if let Some(mut socket) = socket {
             // Closing a socket with unread data resets it, and the other end might then miss the alert.
@@ -204,6 +208,7 @@ impl Tls {
         self.authenticated(stream, Holder::Server, &material)
     }
 
+    /// Attaches what the other end's certificate proves, with a lease on it.
     fn authenticated<S>(
         &self,
         stream: TlsStream<BufReader<S>>,
@@ -211,13 +216,19 @@ impl Tls {
         material: &Arc<Material>,
     ) -> io::Result<Secured<S>> {
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let certified = chain.first().map(|leaf| Certified::from_der(leaf)).transpose().map_err(io::Error::other)?;
-        let is_foreign = || self.has_own_admins && !material.is_from_own_ca(chain, std::time::SystemTime::now());
-        let certified = certified.map(|it| if it.is_admin() && is_foreign() { it.demoted() } else { it });
+        let mut certified = None;
+        if let Some(leaf) = chain.first() {
+            let claimed = Certified::from_der(leaf).map_err(io::Error::other)?;
+            let is_foreign_admin =
+                claimed.is_admin() && self.has_own_admins && !material.is_from_own_ca(chain, SystemTime::now());
+            certified = Some(if is_foreign_admin { claimed.demoted() } else { claimed });
+        }
+
         let leased =
             |certified, holder| Proof::Certificate(Arc::new(certified), self.leases.grant(holder, chain, material));
         let proof = match certified {
             Some(certified) if certified.identity.is_some() => leased(certified, holder),
+            // Only the client port admits guests.
             _ if holder != Holder::Caller(Port::Clients) => return Err(io::Error::other("the peer has no identity")),
             Some(guest) => leased(guest, Holder::Guest),
             None => Proof::Nothing(Arc::new(Certified::anonymous())),

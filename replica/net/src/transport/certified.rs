@@ -36,8 +36,10 @@ impl Certified {
     pub(crate) fn from_der(certificate: &[u8]) -> Result<Self, TlsError> {
         let info = CertificateInfo::from_der(certificate)?;
         let identity = match info.identity() {
+            Ok(identity) => Some(identity),
+            // A certificate without a URI is a guest's.
             Err(TlsError::Uris(0)) => None,
-            identity => Some(identity?),
+            Err(error) => return Err(error),
         };
         let caller = match identity.as_ref().map(|identity| &identity.principal) {
             Some(Principal::Client(grant)) => Caller::new(&info.common_name, role_of(grant.role())),

@@ -10,7 +10,9 @@ const NOTICE_MAX: Duration = Duration::from_hours(30 * 24);
 
 /// Returns the time from which the renewal of a certificate is overdue.
 pub(super) fn overdue_at(info: &CertificateInfo) -> SystemTime {
-    info.not_after - (info.not_after.duration_since(info.not_before).unwrap_or_default() / 6).min(NOTICE_MAX)
+    let lifetime = info.not_after.duration_since(info.not_before).unwrap_or_default();
+    let notice = (lifetime / 6).min(NOTICE_MAX);
+    info.not_after - notice
 }
 
 /// Returns the warning about the trusted or intermediate CA that ends first, among the overdue ones.
@@ -26,10 +28,14 @@ pub(super) fn of_authorities(material: &Material, now: SystemTime) -> Option<War
     Some(warning(WarningKind::Authority, &format!("CA {:.12}", first.fingerprint), &first, now))
 }
 
+/// Returns the warning about a client's certificate, if its renewal is overdue.
 pub(super) fn of_client(info: &CertificateInfo, now: SystemTime) -> Option<Warning> {
+    if now < overdue_at(info) {
+        return None;
+    }
     // The identity would show the client's prefixes to every other client.
     let holder = format!("a client (SHA-256 {:.12})", info.fingerprint);
-    (now >= overdue_at(info)).then(|| warning(WarningKind::ClientCertificate, &holder, info, now))
+    Some(warning(WarningKind::ClientCertificate, &holder, info, now))
 }
 
 fn warning(kind: WarningKind, holder: &str, info: &CertificateInfo, now: SystemTime) -> Warning {

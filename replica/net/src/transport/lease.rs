@@ -65,7 +65,7 @@ impl Lease {
         let states = lease.map(|lease| lease.0.clone());
         async move {
             if let Some(mut states) = states
-                && states.wait_for(|now| *now >= state).await.is_ok()
+                && states.wait_for(|current| *current >= state).await.is_ok()
             {
                 return;
             }
@@ -85,7 +85,7 @@ pub(super) struct Leases {
 struct Entry {
     state: watch::Sender<LeaseState>,
     holder: Holder,
-    /// The certificate, if the holder is a client.
+    /// If the holder is a client, the certificate in its chain whose renewal is overdue first.
     client: Option<CertificateInfo>,
     chain: Vec<CertificateDer<'static>>,
     /// The certificate files under which the chain was last verified.
@@ -101,9 +101,16 @@ impl Leases {
         let (state, lease) = watch::channel(LeaseState::Current);
         let infos: Vec<_> = chain.iter().filter_map(|der| CertificateInfo::from_der(der).ok()).collect();
         let expiries = infos.iter().map(|info| info.not_after).collect();
-        let client = infos.into_iter().min_by_key(expiry::overdue_at).filter(|_| holder.is_client());
-        let (chain, verified_with) = (chain.to_vec(), Arc::downgrade(material));
-        let entry = Entry { state, holder, client, chain, verified_with, expiries, closes_at: None };
+        let client = if holder.is_client() { infos.into_iter().min_by_key(expiry::overdue_at) } else { None };
+        let entry = Entry {
+            state,
+            holder,
+            client,
+            chain: chain.to_vec(),
+            verified_with: Arc::downgrade(material),
+            expiries,
+            closes_at: None,
+        };
         self.entries.lock().unwrap_or_else(PoisonError::into_inner).push(entry);
         Lease(lease)
     }
@@ -114,11 +121,19 @@ impl Leases {
         // Handshakes must not wait for the lock in the meantime.
         let mut entries = std::mem::take(&mut *self.entries.lock().unwrap_or_else(PoisonError::into_inner));
         let clients = entries.iter().filter_map(|entry| entry.client.as_ref());
-        if let Some(info) = clients.filter(|info| time >= expiry::overdue_at(info)).min_by_key(|info| info.not_after) {
+        let overdue = clients.filter(|info| time >= expiry::overdue_at(info));
+        if let Some(info) = overdue.min_by_key(|info| info.not_after) {
             *self.overdue.lock().unwrap_or_else(PoisonError::into_inner) = Some((info.clone(), time));
         }
+
+        // A channel without receivers belongs to a connection that has ended.
         entries.retain(|entry| !entry.state.is_closed());
-        let errors = entries.iter_mut().filter_map(|entry| entry.review(material, time, now).err()).collect();
+        let mut errors = Vec::new();
+        for entry in &mut entries {
+            if let Err(error) = entry.review(material, time, now) {
+                errors.push(error);
+            }
+        }
         self.entries.lock().unwrap_or_else(PoisonError::into_inner).append(&mut entries);
         errors
     }
@@ -126,11 +141,14 @@ impl Leases {
     /// Returns a warning if a recent client's certificate is about to expire, or has expired.
     pub fn client_warning(&self, time: SystemTime) -> Option<Warning> {
         let overdue = self.overdue.lock().unwrap_or_else(PoisonError::into_inner);
-        expiry::of_client(&overdue.as_ref().filter(|(_, used)| time < *used + CLIENT_REMEMBERED)?.0, time)
+        let (info, used_at) = overdue.as_ref()?;
+        let is_recent = time < *used_at + CLIENT_REMEMBERED;
+        if is_recent { expiry::of_client(info, time) } else { None }
     }
 }
 
 impl Entry {
+    /// Verifies the chain again if the result may have changed. Returns the error that starts the grace period.
     fn review(&mut self, material: &Arc<Material>, time: SystemTime, now: Instant) -> Result<(), rustls::Error> {
         if let Some(closes_at) = self.closes_at {
             if now >= closes_at {
@@ -138,13 +156,16 @@ impl Entry {
             }
             return Ok(());
         }
+
         let has_new_files = self.verified_with.as_ptr() != Arc::as_ptr(material);
         let count = self.expiries.len();
         // Verification compares whole seconds, so it accepts a certificate during its last second.
         self.expiries.retain(|expiry| time < *expiry + Duration::from_secs(1));
-        if !has_new_files && self.expiries.len() == count {
+        let has_new_expiry = self.expiries.len() < count;
+        if !has_new_files && !has_new_expiry {
             return Ok(());
         }
+
         self.verified_with = Arc::downgrade(material);
         let verified = match self.holder {
             Holder::Caller(port) => material.verify_caller(port, &self.chain, time).map(drop),
@@ -162,7 +183,11 @@ impl Entry {
     }
 
     fn advance(&self, next: LeaseState) {
-        self.state.send_if_modified(|state| std::mem::replace(state, next) != next);
+        self.state.send_if_modified(|state| {
+            let has_changed = *state != next;
+            *state = next;
+            has_changed
+        });
     }
 }
 

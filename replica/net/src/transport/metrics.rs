@@ -44,6 +44,7 @@ impl TlsMetrics {
     /// Registers the metrics.
     pub fn new(registry: &mut Registry) -> Self {
         let metrics = Self::register(registry);
+        // Create both series, so that they show a zero before the first failure.
         for port in [Port::Clients, Port::Peers] {
             drop(metrics.handshake_failures.get_or_create(&port.into()));
         }
@@ -58,7 +59,8 @@ impl TlsMetrics {
 
     /// Counts a failed handshake, and returns the total of its port.
     pub(super) fn observe_failed_handshake(&self, port: Port) -> u64 {
-        self.handshake_failures.get_or_create(&port.into()).inc() + 1
+        let before = self.handshake_failures.get_or_create(&port.into()).inc();
+        before + 1
     }
 }
 

@@ -118,11 +118,15 @@ impl Transport {
             runtime.spawn(async move { security.accept(connection?).await })
         };
         let finish = move |result: Result<io::Result<Secured<Connection>>, _>| {
-            let secured = result.unwrap_or_else(|error| Err(io::Error::other(error))).inspect_err(|error| {
-                tracing::debug!(%error, "TLS handshake of an incoming connection failed");
-                refused.inc();
-            });
-            std::future::ready(secured.ok().map(Ok))
+            let result = result.unwrap_or_else(|error| Err(io::Error::other(error)));
+            std::future::ready(match result {
+                Ok(secured) => Some(Ok(secured)),
+                Err(error) => {
+                    tracing::debug!(%error, "TLS handshake of an incoming connection failed");
+                    refused.inc();
+                    None
+                }
+            })
         };
         connections.map(start).buffer_unordered(HANDSHAKES_MAX).filter_map(finish).boxed()
     }
@@ -161,8 +165,10 @@ impl Transport {
         };
         // A replica without certificates starts with an HTTP/2 frame. No other failure may lead to plaintext.
         let is_plaintext = certificates::tls_error(&error) == Some(&InvalidMessage::InvalidContentType.into());
+        if is_plaintext && !tls.is_required(Port::Peers) {
+            return Ok(None);
+        }
         match lockstep_tls::explain(&error) {
-            _ if is_plaintext && !tls.is_required(Port::Peers) => Ok(None),
             Some(reason) => Err(Status::failed_precondition(format!("TLS handshake failed: {reason}"))),
             None => Err(Status::unavailable(format!("TLS handshake failed: {error}"))),
         }
@@ -197,15 +203,16 @@ impl Connected for Secured<Connection> {
 
 async fn open_socket(endpoint: &Endpoint) -> io::Result<TcpStream> {
     let address = endpoint.uri().authority().map_or("", |authority| authority.as_str());
-    let socket = timeout(endpoint.get_connect_timeout().unwrap_or(HANDSHAKE_TIMEOUT), TcpStream::connect(address));
-    let socket = socket.await??;
+    let within = endpoint.get_connect_timeout().unwrap_or(HANDSHAKE_TIMEOUT);
+    let socket = timeout(within, TcpStream::connect(address)).await??;
     socket.set_nodelay(true)?;
     Ok(socket)
 }
 
 async fn accept<S: AsyncRead + AsyncWrite + Unpin>(acceptor: &TlsAcceptor, socket: S) -> io::Result<Secured<S>> {
     let handshake = acceptor.accept(BufReader::with_capacity(READ_BUFFER_BYTES, socket));
-    authenticated(timeout(HANDSHAKE_TIMEOUT, handshake).await??.into())
+    let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
+    authenticated(stream.into())
 }
 
 async fn connect<S: AsyncRead + AsyncWrite + Unpin>(connector: &TlsConnector, socket: S) -> io::Result<Secured<S>> {
@@ -222,8 +229,10 @@ async fn client_handshake<S: AsyncRead + AsyncWrite + Unpin>(
     Ok(timeout(HANDSHAKE_TIMEOUT, handshake).await??.into())
 }
 
+/// Attaches the raw public key that the other end has proved in the handshake.
 fn authenticated<S>(stream: TlsStream<BufReader<S>>) -> io::Result<Secured<S>> {
-    let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let (_, session) = stream.get_ref();
+    let presented = session.peer_certificates().and_then(|chain| chain.first());
     let key = presented.and_then(|presented| raw_keys::parse(presented).ok());
     let key = key.ok_or_else(|| io::Error::other("the peer presented no key"))?;
     Ok(Secured::Tls(Box::new(stream), Proof::Key(key)))

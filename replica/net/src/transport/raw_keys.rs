@@ -27,10 +27,12 @@ pub(super) fn configs(key: &SecretKey) -> Result<(ServerConfig, ClientConfig), E
     configs_presenting(key.public_key(), key)
 }
 
+/// Like [`configs`], but lets a test present a key other than the one that signs.
 pub(super) fn configs_presenting(public: PublicKey, secret: &SecretKey) -> Result<(ServerConfig, ClientConfig), Error> {
     let provider = Arc::new(ring::default_provider());
     let signer = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(secret.to_der().into()))?;
-    let own = Arc::new(CertifiedKey::new(vec![[&KEY_PREFIX[..], &public.0[..]].concat().into()], signer));
+    let key_info = [&KEY_PREFIX[..], &public.0[..]].concat();
+    let own = Arc::new(CertifiedKey::new(vec![key_info.into()], signer));
     let verifier = Arc::new(AnyKey(provider.signature_verification_algorithms));
 
     let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))

@@ -19,19 +19,26 @@ pub(super) fn start(tls: &Arc<Tls>) -> std::io::Result<()> {
             std::thread::sleep(INTERVAL);
             let Some(tls) = tls.upgrade() else { return };
             reload(&tls);
-            let (material, time) = (tls.certificates.current(), SystemTime::now());
-            let validity = check_chain(&material, time);
-            let was_valid = tls.is_valid.swap(validity.is_ok(), Ordering::Relaxed);
-            if let (true, Err(error)) = (was_valid, &validity) {
-                tracing::error!(%error, "this replica's certificate is not valid; replace the files in --tls-dir");
-            }
-            let errors = tls.leases.review(&material, time, Instant::now());
-            if let Some(error) = errors.first() {
-                tracing::info!(connections = errors.len(), %error, "closing connections with invalid certificates");
-            }
+            review(&tls);
         }
     };
     std::thread::Builder::new().name("certificates".to_owned()).spawn(run).map(drop)
+}
+
+/// Checks the replica's own chain, and the chains of all open connections.
+fn review(tls: &Tls) {
+    let material = tls.certificates.current();
+    let time = SystemTime::now();
+    let validity = check_chain(&material, time);
+    let was_valid = tls.is_valid.swap(validity.is_ok(), Ordering::Relaxed);
+    if was_valid && let Err(error) = &validity {
+        tracing::error!(%error, "this replica's certificate is not valid; replace the files in --tls-dir");
+    }
+
+    let errors = tls.leases.review(&material, time, Instant::now());
+    if let Some(error) = errors.first() {
+        tracing::info!(connections = errors.len(), %error, "closing connections with invalid certificates");
+    }
 }
 
 /// Checks a chain that was valid when it was loaded. Only time can change that, so the signatures are rarely verified.
@@ -40,6 +47,7 @@ fn check_chain(material: &Material, time: SystemTime) -> Result<(), TlsError> {
     if material.chain().iter().all(|der| is_current(der)) { Ok(()) } else { material.check(time) }
 }
 
+/// Loads the files if they have changed. Logs only the first of a series of failures.
 fn reload(tls: &Tls) {
     let result = tls.certificates.reload();
     let text = result.as_ref().err().map(ToString::to_string);

@@ -61,6 +61,7 @@ impl Secured<Connection> {
         const START: &[u8] = b"PRI ";
         match self {
             Secured::Plain(connection) => Ok(connection.peek().await?.starts_with(START)),
+            // The protocol that the handshake has negotiated decides, if there is one.
             Secured::Tls(stream, _) => match stream.get_ref().1.alpn_protocol() {
                 Some(b"h2") => Ok(true),
                 Some(_) => stream.fill_buf().await.map(|_| false),
