@@ -26,7 +26,9 @@ impl Executor<'_> {
     pub(super) async fn store_admin_key(&self, genesis: &Genesis) -> Result<(), Error> {
         let AdminKey::Present(secret) = &self.observed.admin_key else { return Ok(()) };
         let service = self.service;
-        let unwanted = Vec::from_iter((secret.is_owned && service.keep_volumes).then(|| service.owner.uid.clone()));
+        // Like the claims, the key is deleted with the resource only if the volumes are not kept.
+        let must_disown = secret.is_owned && service.keep_volumes;
+        let unwanted = if must_disown { vec![service.owner.uid.clone()] } else { Vec::new() };
         let mut patch = owners(service, &unwanted, !service.keep_volumes);
         patch["metadata"]["resourceVersion"] = json!(secret.version);
         patch["data"] = json!({ GENESIS_ENTRY: ByteString(genesis_to_json(genesis).into()) });
@@ -39,9 +41,10 @@ impl Executor<'_> {
         let (AdminKey::Present(secret), Some(genesis)) = (&self.observed.admin_key, &self.service.recorded) else {
             return;
         };
-        let Some(epochs) = secret.epochs.unstored().filter(|_| secret.genesis.as_ref() == Some(genesis)) else {
+        if secret.genesis.as_ref() != Some(genesis) {
             return;
-        };
+        }
+        let Some(epochs) = secret.epochs.unstored() else { return };
         let data = json!({ Credentials::EPOCHS_FILE: ByteString(epochs.into()) });
         let patch = json!({ "metadata": { "resourceVersion": secret.version }, "data": data });
         if let Err(error) = self.patch_admin_key(patch).await {
@@ -50,7 +53,8 @@ impl Executor<'_> {
     }
 
     async fn patch_admin_key(&self, patch: Value) -> Result<(), Error> {
-        let (service, name) = (self.service, self.service.admin_key_name());
+        let service = self.service;
+        let name = service.admin_key_name();
         let api: Api<Secret> = Api::namespaced(self.context.client.clone(), &service.namespace);
         self.context.metrics.count_write(Kind::Secret);
         let patched = api.patch(&name, &by_operator(), &Patch::Strategic(patch)).await;
@@ -62,8 +66,8 @@ impl Executor<'_> {
         for (ordinal, id) in claims {
             let version = self.observed.details.claims.get(ordinal).map(|claim| &claim.metadata.resource_version);
             let metadata = json!({ "resourceVersion": version, "annotations": { REPLICA_ID: id.to_string() } });
-            self.patch_claim(&self.context.client, *ordinal, &Patch::Merge(json!({ "metadata": metadata })), "")
-                .await?;
+            let patch = Patch::Merge(json!({ "metadata": metadata }));
+            self.patch_claim(&self.context.client, *ordinal, &patch, "").await?;
         }
         Ok(())
     }

@@ -69,7 +69,8 @@ pub struct Executor<'a> {
 impl Executor<'_> {
     /// Carries out `action`. Objects are taken from `desired`, and their applied versions are recorded in `state`.
     pub async fn apply(&self, action: &Action, desired: &[Object], state: &mut ServiceState) -> Result<Applied, Error> {
-        let (client, link) = (&self.context.client, |ordinal: &usize| self.observed.link(*ordinal));
+        let client = &self.context.client;
+        let link = |ordinal: &usize| self.observed.link(*ordinal);
         state.client_service_failed = false;
         match action {
             Action::Adopt(keys) => {
@@ -140,7 +141,8 @@ impl Executor<'_> {
             Action::OwnVolumes { claims, owned, .. } => {
                 for (ordinal, unwanted) in claims {
                     let mut patch = owners(self.service, unwanted, *owned);
-                    if !owned && self.observed.claims.get(ordinal).is_some_and(|claim| claim.prunable) {
+                    let is_prunable = self.observed.claims.get(ordinal).is_some_and(|claim| claim.prunable);
+                    if !owned && is_prunable {
                         patch["metadata"]["annotations"] = NO_PRUNING.into_iter().collect();
                     }
                     self.patch_claim(client, *ordinal, &Patch::Strategic(patch), "").await?;
@@ -198,7 +200,9 @@ impl Executor<'_> {
     /// Removes a pod, unless its replica responds and the API server would reject the pod that replaces it.
     async fn replace_pod(&self, ordinal: usize, uid: &str, by: Removal) -> Result<Applied, Error> {
         let Executor { context, service, observed } = self;
-        if let Some(set) = observed.stateful_set().filter(|_| observed.replica(ordinal).is_some()) {
+        if observed.replica(ordinal).is_some()
+            && let Some(set) = observed.stateful_set()
+        {
             let old = observed.details.pods.get(&ordinal);
             if let Verdict::Rejected(message) = admission::pod(context, service, set, ordinal, old).await? {
                 return Ok(Applied::ReplacementRejected { ordinal, pod: uid.to_owned(), message });
@@ -207,7 +211,8 @@ impl Executor<'_> {
         match by {
             Removal::Eviction => self.evict_pod(ordinal, uid).await,
             Removal::Deletion => {
-                self.delete_pod(&context.client, ordinal, uid, false).await.map(|()| Applied::Completed)
+                self.delete_pod(&context.client, ordinal, uid, false).await?;
+                Ok(Applied::Completed)
             }
         }
     }
@@ -250,7 +255,8 @@ impl Executor<'_> {
 
     /// Annotates the claim with the intent to replace it together with `pod`. Returns the claim's new resource version.
     async fn record_intent(&self, ordinal: usize, claim: &str, pod: &str) -> Result<String, Error> {
-        let (client, name) = (&self.context.no_retry, self.service.claim_name(ordinal));
+        let client = &self.context.no_retry;
+        let name = self.service.claim_name(ordinal);
         let api: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &self.service.namespace);
         let found = api.get_opt(&name).await.map_err(Error::kube(&format!("failed to read volume claim {name}")))?;
         verify_uid(&format!("volume claim {name}"), found.as_ref().map(|found| &found.metadata), claim)?;
@@ -299,7 +305,10 @@ impl Executor<'_> {
         let hint = "; allow volume expansion in its storage class, or revert spec.storage.size";
         let mut result = Ok(());
         for ordinal in claims {
-            result = result.and(self.patch_claim(&self.context.client, *ordinal, &patch, hint).await.map(drop));
+            let patched = self.patch_claim(&self.context.client, *ordinal, &patch, hint).await;
+            if result.is_ok() {
+                result = patched.map(drop);
+            }
         }
         result
     }
@@ -321,11 +330,13 @@ impl Executor<'_> {
     }
 }
 
+/// Fails with a conflict unless the object was `found` and has this UID. `object` names it in the message.
 fn verify_uid(object: &str, found: Option<&ObjectMeta>, uid: &str) -> Result<(), Error> {
     let found = found.and_then(|meta| meta.uid.as_deref());
     if found == Some(uid) { Ok(()) } else { Err(Error::Changed(format!("{object} was deleted or recreated"))) }
 }
 
+/// Returns the patch that records on a claim, in this `version`, that it is being replaced together with `pod`.
 fn intent(version: Option<String>, pod: &str) -> Value {
     json!({ "metadata": { "resourceVersion": version, "annotations": { REPLACING: pod } } })
 }
@@ -333,9 +344,10 @@ fn intent(version: Option<String>, pod: &str) -> Value {
 /// Returns a strategic merge patch that removes the `unwanted` owners by UID, and adds the resource if `owned` is set.
 /// The resource does not become the controller, because the claim's creator may be.
 fn owners(service: &Service, unwanted: &[String], owned: bool) -> Value {
-    let resource = owned.then(|| json!(OwnerReference { controller: None, ..service.owner.clone() }));
-    let unwanted = unwanted.iter().map(|uid| json!({ "$patch": "delete", "uid": uid }));
-    let changes: Vec<Value> = unwanted.chain(resource).collect();
+    let mut changes: Vec<Value> = unwanted.iter().map(|uid| json!({ "$patch": "delete", "uid": uid })).collect();
+    if owned {
+        changes.push(json!(OwnerReference { controller: None, ..service.owner.clone() }));
+    }
     if changes.is_empty() { json!({ "metadata": {} }) } else { json!({ "metadata": { "ownerReferences": changes } }) }
 }
 

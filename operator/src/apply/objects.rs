@@ -12,7 +12,8 @@ use crate::model::object::{Kind, MANAGER, Object, RETRIED_AT};
 impl Executor<'_> {
     /// Makes the resource the controller of `object`. Fails with a conflict if it has changed since it was observed.
     pub(super) async fn adopt(&self, object: &Object) -> Result<(), Error> {
-        let (key, metadata) = (object.key(), object.metadata());
+        let key = object.key();
+        let metadata = object.metadata();
         let others = metadata.owner_references.iter().flatten().filter(|owner| owner.uid != self.service.owner.uid);
         let owners: Vec<_> = others.chain([&self.service.owner]).collect();
         let mut patch = json!({"resourceVersion": metadata.resource_version, "ownerReferences": owners});

@@ -15,7 +15,8 @@ const SERVICE_SETTINGS: [&str; 3] = ["externalTrafficPolicy", "ipFamilyPolicy", 
 /// Returns managed fields in which the operator has applied the settings of the resource with this name, or `None` if
 /// nothing needs to change.
 pub(super) fn take_over_settings(object: &Object, resource: &str) -> Option<Vec<ManagedFieldsEntry>> {
-    let (key, metadata) = (object.key(), object.metadata());
+    let key = object.key();
+    let metadata = object.metadata();
     match key.kind {
         Kind::StatefulSet => take_over(metadata, &[vec!["spec"]]),
         _ if key.is_client_service_of(resource) => take_over(metadata, &service_settings(metadata)),
@@ -38,21 +39,29 @@ fn service_settings(metadata: &ObjectMeta) -> Vec<Vec<&str>> {
 /// Moves `paths` from the object's creator to the operator, unless the operator has applied the object already.
 fn take_over(metadata: &ObjectMeta, paths: &[Vec<&str>]) -> Option<Vec<ManagedFieldsEntry>> {
     let mut entries = metadata.managed_fields.clone()?;
-    let is_ours =
-        |it: &ManagedFieldsEntry| it.manager.as_deref() == Some(MANAGER) && it.operation.as_deref() == Some("Apply");
+    let is_ours = |entry: &ManagedFieldsEntry| {
+        entry.manager.as_deref() == Some(MANAGER) && entry.operation.as_deref() == Some("Apply")
+    };
     if entries.iter().any(is_ours) {
         return None;
     }
+
     // The creator is the manager with the most fields in the spec.
-    let spec_size = |it: &ManagedFieldsEntry| Some(it.fields_v1.as_ref()?.0.get("f:spec")?.to_string().len());
+    let spec_size = |entry: &ManagedFieldsEntry| Some(entry.fields_v1.as_ref()?.0.get("f:spec")?.to_string().len());
     let creator = entries.iter_mut().max_by_key(|entry| spec_size(entry))?;
     let mut taken = None;
     for path in paths {
         let path: Vec<String> = path.iter().map(|name| format!("f:{name}")).collect();
         if let Some(fields) = remove(&mut creator.fields_v1.as_mut()?.0, &path) {
-            *path.iter().fold(taken.get_or_insert(Value::Null), |parent, name| &mut parent[name]) = fields;
+            // Indexing creates the missing objects along the path.
+            let mut slot = taken.get_or_insert(Value::Null);
+            for name in &path {
+                slot = &mut slot[name];
+            }
+            *slot = fields;
         }
     }
+
     let ours = ManagedFieldsEntry {
         manager: Some(MANAGER.to_owned()),
         operation: Some("Apply".to_owned()),
@@ -63,9 +72,14 @@ fn take_over(metadata: &ObjectMeta, paths: &[Vec<&str>]) -> Option<Vec<ManagedFi
     Some(entries)
 }
 
+/// Removes and returns the value at `path`.
 fn remove(fields: &mut Value, path: &[String]) -> Option<Value> {
     let (last, parents) = path.split_last()?;
-    parents.iter().try_fold(fields, |parent, name| parent.get_mut(name))?.as_object_mut()?.remove(last)
+    let mut parent = fields;
+    for name in parents {
+        parent = parent.get_mut(name)?;
+    }
+    parent.as_object_mut()?.remove(last)
 }
 
 #[cfg(test)]

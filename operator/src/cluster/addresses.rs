@@ -28,7 +28,9 @@ fn is_forbidden(address: IpAddr) -> bool {
 
 /// Returns whether the host of a URL is such an address. [`Resolver`] checks host names.
 pub fn names_forbidden(url: &Url) -> bool {
-    url.host_str().and_then(|host| host.trim_matches(['[', ']']).parse().ok()).is_some_and(is_forbidden)
+    let Some(host) = url.host_str() else { return false };
+    // An IPv6 address in a URL has brackets.
+    host.trim_matches(['[', ']']).parse().is_ok_and(is_forbidden)
 }
 
 /// The system's resolver, which fails for a name that has such an address.

@@ -45,7 +45,8 @@ impl Admin {
         // A client has one transport. While the pods differ, it takes the larger group.
         let links = running.filter_map(|(ordinal, _)| observed.link(ordinal));
         let (tls, plain): (Vec<_>, Vec<_>) = links.partition(|link| link.certificates.is_some());
-        Some(Admin::Signed(if tls.len() >= plain.len() { tls } else { plain }, Box::new(credentials)))
+        let larger_group = if tls.len() >= plain.len() { tls } else { plain };
+        Some(Admin::Signed(larger_group, Box::new(credentials)))
     }
 
     /// Applies `change`, and returns once it has settled. A change that is already in effect succeeds. Otherwise the
@@ -61,7 +62,9 @@ impl Admin {
     /// Sets the quota. `None` selects the automatic one. Idempotent.
     pub async fn set_quota(&self, bytes: Option<NonZeroU64>) -> Result<(), Error> {
         match self.connect()? {
-            Connection::Direct(to) => to.with_timeout(QUOTA_TIMEOUT).set_quota(bytes).await.map_err(Error::Replica),
+            Connection::Direct(replica) => {
+                replica.with_timeout(QUOTA_TIMEOUT).set_quota(bytes).await.map_err(Error::Replica)
+            }
             Connection::Signed(admin) => admin.set_quota(bytes).await.map_err(signed_error),
         }
     }
@@ -87,7 +90,9 @@ impl Admin {
     /// Activates stored code, and waits for as long as the replicas compile it. The caller must limit that time.
     pub async fn activate_code(&self, id: CodeId, limits: CodeLimits) -> Result<Activation, Error> {
         match self.connect()? {
-            Connection::Direct(to) => to.activate_code_and_wait(id, limits, || true).await.map_err(Error::Replica),
+            Connection::Direct(replica) => {
+                replica.activate_code_and_wait(id, limits, || true).await.map_err(Error::Replica)
+            }
             Connection::Signed(admin) => loop {
                 match admin.activate_code(id, limits).await.map_err(signed_error)? {
                     Activation::Compiling { .. } => tokio::time::sleep(BUSY_PAUSE).await,
@@ -126,6 +131,7 @@ impl Admin {
         result.map_err(signed_error)
     }
 
+    /// Creates the client for admin calls.
     fn connect(&self) -> Result<Connection, Error> {
         match self {
             Admin::Direct(link) => link.connect().map(Connection::Direct).map_err(Error::Replica),
@@ -133,16 +139,23 @@ impl Admin {
         }
     }
 
+    /// Creates an ordinary client, through which control requests and all signed requests go.
     fn client(&self) -> Result<Client, Error> {
         let links = match self {
             Admin::Direct(link) => std::slice::from_ref(link),
             Admin::Signed(links, _) => links,
         };
+        debug_assert!(
+            links.windows(2).all(|pair| pair[0].certificates.is_some() == pair[1].certificates.is_some()),
+            "the links of a client must all use TLS or all use plaintext"
+        );
         let addresses: Vec<_> = links.iter().map(|link| link.address.clone()).collect();
         // The client must not connect to any other address that a replica suggests.
         let routes = addresses.iter().filter_map(|address| Some((address.clone(), address.parse().ok()?)));
-        let routes = Routes::new(routes).exclusive();
-        let routes = links.first().map_or(routes.clone(), |link| link.secure(routes));
+        let mut routes = Routes::new(routes).exclusive();
+        if let Some(link) = links.first() {
+            routes = link.secure(routes);
+        }
         let options = ClientOptions { routes, ..ClientOptions::new(&addresses) };
         match self {
             Admin::Direct(_) => Client::connect(options).map_err(|error| control_error(error.into())),

@@ -27,6 +27,7 @@ pub fn with_timeout(client: Client, limit: Duration) -> Client {
     Client::new(service, namespace)
 }
 
+/// Sends a request and, unless it is a watch, reads the whole body, so that the caller's timeout covers the body too.
 async fn exchange(client: Client, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
     let is_watch = request.uri().query().is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));
     let response = client.send(request).await?;

@@ -20,8 +20,11 @@ impl Cluster<'_> {
 
     /// Returns the problem if the service may not use `object`.
     pub async fn lacks_consent(&self, object: Option<Shared<'_>>) -> Result<Option<Problem>, Error> {
-        let (service, Some(object)) = (self.service, object) else { return Ok(None) };
-        let may_use = |found: ObjectMeta| consent::is_given(&service.name, &found) || object.is_exempt(service);
-        Ok((!self.shared(object).await?.is_some_and(may_use)).then(|| object.problem(service)))
+        let service = self.service;
+        let Some(object) = object else { return Ok(None) };
+        match self.shared(object).await? {
+            Some(found) if consent::is_given(&service.name, &found) || object.is_exempt(service) => Ok(None),
+            Some(_) | None => Ok(Some(object.problem(service))),
+        }
     }
 }

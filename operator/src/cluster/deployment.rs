@@ -87,7 +87,7 @@ impl Companion {
     /// Returns the Deployment if the resource owns it. As the desired one, it stays as it is.
     pub async fn existing(&self, cluster: &Cluster<'_>) -> Result<Option<Deployment>, Error> {
         let found = cluster.get::<Deployment>(&self.name(cluster.service)).await?;
-        Ok(found.filter(|it| controller(&it.metadata).is_some_and(|owner| owner.uid == cluster.service.owner.uid)))
+        Ok(found.filter(|found| is_owned_by(cluster.service, found)))
     }
 
     /// Creates, updates or deletes the Deployment.
@@ -97,46 +97,58 @@ impl Companion {
         desired: Option<Deployment>,
         now: &Time,
     ) -> Result<Health, Error> {
-        let (service, name) = (cluster.service, self.name(cluster.service));
-        let is_ours = |it: &Deployment| controller(&it.metadata).is_some_and(|owner| owner.uid == service.owner.uid);
+        let service = cluster.service;
+        let name = self.name(service);
         // An orphan with these labels was made for an earlier resource of this name.
         let is_orphan = |found: &Deployment| {
             let label = found.metadata.labels.as_ref().and_then(|labels| labels.get(self.label));
             controller(&found.metadata).is_none() && label == Some(&service.name)
         };
-        let identity = |it: &Deployment| {
-            let replicas = it.spec.as_ref().and_then(|spec| spec.replicas);
-            (annotation(&it.metadata, HASH).map(str::to_owned), replicas, is_ours(it))
+        // The hash does not show that someone has scaled or orphaned the Deployment.
+        let fingerprint = |deployment: &Deployment| {
+            let replicas = deployment.spec.as_ref().and_then(|spec| spec.replicas);
+            (annotation(&deployment.metadata, HASH).map(str::to_owned), replicas, is_owned_by(service, deployment))
         };
         match (desired, cluster.get::<Deployment>(&name).await?) {
-            (desired, Some(found)) if !is_ours(&found) && !is_orphan(&found) => {
-                let taken = format!("Deployment {name} belongs to something else; rename or delete it");
-                Ok(desired.map_or(Health::Absent, |_| Health::Down(taken)))
+            (desired, Some(found)) if !is_owned_by(service, &found) && !is_orphan(&found) => {
+                if desired.is_none() {
+                    return Ok(Health::Absent);
+                }
+                Ok(Health::Down(format!("Deployment {name} belongs to something else; rename or delete it")))
             }
             (None, None) => Ok(Health::Absent),
             (None, Some(_)) => cluster.delete::<Deployment>(&name).await.map(|()| Health::Absent),
-            (Some(desired), Some(found)) if identity(&desired) == identity(&found) => {
+            (Some(desired), Some(found)) if fingerprint(&desired) == fingerprint(&found) => {
                 self.examine(cluster, &found, now).await
             }
             (Some(desired), _) => cluster.apply(&desired).await.map(|()| Health::Starting),
         }
     }
 
+    /// Returns the health of a Deployment that has the desired spec.
     async fn examine(&self, cluster: &Cluster<'_>, found: &Deployment, now: &Time) -> Result<Health, Error> {
         let status = found.status.clone().unwrap_or_default();
-        if status.observed_generation < found.metadata.generation || status.updated_replicas < status.replicas {
+        let is_rolling_out =
+            status.observed_generation < found.metadata.generation || status.updated_replicas < status.replicas;
+        if is_rolling_out {
             return Ok(Health::Starting);
         }
         if status.available_replicas > Some(0) {
             return Ok(Health::Running);
         }
+
         let selector = self.selector(cluster.service).map(|(key, value)| format!("{key}={value}")).join(",");
+        let newest = cluster.pods(&selector).await?.pop();
         // A pod that makes way for its successor is no problem before its deadline.
-        let pod = cluster.pods(&selector).await?.pop().filter(|it| it.metadata.deletion_timestamp.as_ref() < Some(now));
+        let pod = newest.filter(|pod| pod.metadata.deletion_timestamp.as_ref().is_none_or(|deadline| deadline < now));
         let pending = pod.as_ref().filter(|pod| is_pending(pod));
         let warning = cluster.warning(pending.map(|pod| &pod.metadata), now).await;
         Ok(problem(found, pod.as_ref(), warning.as_deref(), now).map_or(Health::Starting, Health::Down))
     }
+}
+
+fn is_owned_by(service: &Service, deployment: &Deployment) -> bool {
+    controller(&deployment.metadata).is_some_and(|owner| owner.uid == service.owner.uid)
 }
 
 /// Explains why a Deployment is not available, unless it is only starting. `warning` is about its newest `pod`.
@@ -145,8 +157,17 @@ pub fn problem(found: &Deployment, pod: Option<&Pod>, warning: Option<&str>, now
         let mut conditions = found.status.as_ref()?.conditions.iter().flatten();
         return conditions.find(|condition| condition.type_ == "ReplicaFailure")?.message.as_deref().map(quoted);
     };
-    let overdue = || quoted(warning.unwrap_or("its pod is not available; see kubectl describe pod"));
-    let known =
-        start_problem(pod).or_else(|| is_unready(pod, now).then(|| UNREADY.to_owned())).or_else(|| last_error(pod));
-    known.or_else(|| (age(&pod.metadata, now) > OVERDUE_AFTER).then(overdue))
+    if let Some(problem) = start_problem(pod) {
+        return Some(problem);
+    }
+    if is_unready(pod, now) {
+        return Some(UNREADY.to_owned());
+    }
+    if let Some(error) = last_error(pod) {
+        return Some(error);
+    }
+    if age(&pod.metadata, now) > OVERDUE_AFTER {
+        return Some(quoted(warning.unwrap_or("its pod is not available; see kubectl describe pod")));
+    }
+    None
 }

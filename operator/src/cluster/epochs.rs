@@ -25,14 +25,24 @@ impl Epochs {
     /// Fetches the changes that the replicas in `observed` announce, and adds them to the admin's credentials. Returns
     /// the newest proven configuration.
     pub async fn update(&mut self, genesis: &Genesis, observed: &mut Observed) -> Configuration {
-        self.0.take_if(|proven| proven.service() != genesis.service);
+        if self.0.as_ref().is_some_and(|proven| proven.service() != genesis.service) {
+            self.0 = None;
+        }
         let proven = self.0.get_or_insert_with(|| stored(genesis, &observed.admin_key));
-        let ahead = observed.details.all_reports().filter(|(_, report)| is_ahead(report, proven.newest()));
-        let connect = |(ordinal, _): (&usize, _)| Some(observed.link(*ordinal)?.connect().ok()?.with_timeout(TIMEOUT));
-        let replicas: Vec<_> = ahead.filter_map(connect).collect();
+
+        let mut replicas = Vec::new();
+        for (place, report) in observed.details.all_reports() {
+            if is_ahead(report, proven.newest())
+                && let Some(link) = observed.link(*place)
+                && let Ok(client) = link.connect()
+            {
+                replicas.push(client.with_timeout(TIMEOUT));
+            }
+        }
         if let Err(error) = proven.update(&replicas).await {
             tracing::error!(%error, "the replicas prove conflicting membership changes");
         }
+
         if let AdminKey::Present(secret) = &mut observed.admin_key {
             secret.epochs.proven = Some(proven.clone());
         }
@@ -40,11 +50,17 @@ impl Epochs {
     }
 }
 
+/// Returns the history in the admin's Secret, or else one that has only the genesis.
 fn stored(genesis: &Genesis, key: &AdminKey) -> Proven {
     let AdminKey::Present(secret) = key else { return Proven::new(genesis) };
-    let parsed = secret.epochs.stored.as_ref().map(|json| Proven::from_json(genesis, json)).transpose();
-    let parsed = parsed.inspect_err(|error| tracing::warn!(%error, "ignoring the stored membership changes"));
-    parsed.ok().flatten().unwrap_or_else(|| Proven::new(genesis))
+    let Some(json) = &secret.epochs.stored else { return Proven::new(genesis) };
+    match Proven::from_json(genesis, json) {
+        Ok(proven) => proven,
+        Err(error) => {
+            tracing::warn!(%error, "ignoring the stored membership changes");
+            Proven::new(genesis)
+        }
+    }
 }
 
 fn is_ahead(report: &StatusReport, known: Epoch) -> bool {

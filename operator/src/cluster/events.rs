@@ -2,6 +2,16 @@
 //!
 //! The API server has no cache for events. It scans all events of the namespace for each list, so the lists of many
 //! stuck services could overload it. Once the budget is spent, a service gets the result of its last list.
+//!
+//! The budget is a debt of time. Each list adds [`TIME_SHARE`] times its duration, and the debt shrinks with the clock.
+//! A list may start while the debt is at most `BURST * TIME_SHARE`, which is 20 s:
+//!
+//! ```text
+//! Time    Debt   Event
+//! 0 s     0 s    a list starts, and takes 3 s
+//! 3 s     30 s   the list has ended; services get their last results
+//! 13 s    20 s   the next list may start
+//! ```
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};
@@ -46,7 +56,8 @@ impl Lists {
     }
 
     fn charge(&mut self, now: Instant, elapsed: Duration) {
-        self.repaid_at = Some(self.repaid_at.map_or(now, |at| at.max(now)) + elapsed * TIME_SHARE);
+        let start = self.repaid_at.map_or(now, |repaid_at| repaid_at.max(now));
+        self.repaid_at = Some(start + elapsed * TIME_SHARE);
     }
 
     fn record(&mut self, uid: &str, mut events: Vec<Event>, now: Instant) {
@@ -69,12 +80,14 @@ pub async fn newest_event(
     object: &ObjectMeta,
     matches: impl Fn(&Event) -> bool,
 ) -> Option<String> {
-    list_events(context, service, object).await?.into_iter().rfind(matches)?.message
+    let events = list_events(context, service, object).await?;
+    events.into_iter().rfind(matches)?.message
 }
 
 /// Returns an object's events, oldest first. They have only their type, reason and message.
 pub async fn list_events(context: &Context, service: &Service, object: &ObjectMeta) -> Option<Vec<Event>> {
-    let (uid, began) = (object.uid.as_ref()?, Instant::now());
+    let uid = object.uid.as_ref()?;
+    let began = Instant::now();
     if context.event_lists.lock().has_budget(began) {
         let api: Api<Event> = Api::namespaced(context.client.clone(), &service.namespace);
         let listed = api.list(&ListParams::default().fields(&format!("involvedObject.uid={uid}"))).await;
@@ -88,6 +101,7 @@ pub async fn list_events(context: &Context, service: &Service, object: &ObjectMe
     context.event_lists.lock().results.get(uid).map(|(_, events)| events.clone())
 }
 
+/// Returns the time of the last occurrence. The two APIs for events keep it in different fields.
 fn last_seen(event: &Event) -> Option<Timestamp> {
     let series = event.series.as_ref().and_then(|series| series.last_observed_time.as_ref());
     let precise = series.or(event.event_time.as_ref()).map(|time| time.0);

@@ -38,7 +38,11 @@ impl FetchSlots {
     pub async fn fetch<T>(&self, source: &Source, fetch: impl Future<Output = T>) -> (T, OwnedSemaphorePermit) {
         let (slots, _turn) = match source {
             Source::ConfigMap(_) => (&self.config_maps, None),
-            Source::Oci(oci) => (&self.registries, Some(acquire(&self.turns_of(&oci.reference)).await)),
+            Source::Oci(oci) => {
+                // The turn comes first, so that a pull holds no slot while it waits for its registry.
+                let turn = acquire(&self.turns_of(&oci.reference)).await;
+                (&self.registries, Some(turn))
+            }
         };
         let slot = acquire(slots).await;
         (fetch.await, slot)
@@ -49,6 +53,7 @@ impl FetchSlots {
         acquire(if is_cluster { &self.cluster_keys } else { &self.provider_keys }).await
     }
 
+    /// Returns the semaphore of a reference's registry. It exists only while a pull holds it or waits for it.
     fn turns_of(&self, reference: &str) -> Arc<Semaphore> {
         let registry = reference.split_once('/').map_or(reference, |(registry, _)| registry);
         let mut all = self.turns.lock().expect("no holder panics");

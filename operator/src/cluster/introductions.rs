@@ -10,14 +10,15 @@ use lockstep_types::NotReadyCode;
 
 use crate::build::PEER_PORT;
 use crate::cluster::replicas;
-use crate::model::observed::{Observed, Replica};
+use crate::model::observed::Observed;
 use crate::model::validate::Service;
 
 /// Sends the suggestions in the background. A failure is harmless, because DNS catches up.
 pub fn send(observed: &Observed) {
     let not_ready = |ordinal| observed.pods.get(&ordinal)?.replica.as_ref()?.not_ready;
     for (ordinal, peers) in suggestions(&observed.addresses, not_ready) {
-        let Some(Ok(client)) = observed.link(ordinal).map(|link| link.connect()) else { continue };
+        let Some(link) = observed.link(ordinal) else { continue };
+        let Ok(client) = link.connect() else { continue };
         tokio::spawn(async move {
             if let Err(error) = client.suggest_peers(&peers).await {
                 tracing::debug!(%error, "failed to suggest peer addresses");
@@ -30,12 +31,15 @@ pub fn send(observed: &Observed) {
 /// As an action, it would let a faulty voter displace all others.
 pub fn resend_genesis(service: &Service, observed: &Observed) {
     let Some(genesis) = &service.recorded else { return };
-    let lacks = |replica: &Replica| {
-        let is_initial = replica.service.is_some() && genesis.voters.contains(&replica.id);
-        observed.byzantine.is_some() && is_initial && replica.not_ready == Some(NotReadyCode::NotBootstrapped)
-    };
-    let targets = observed.replicas().filter(|(_, replica)| lacks(replica));
-    for link in targets.filter_map(|(ordinal, _)| observed.link(ordinal)) {
+    if observed.byzantine.is_none() {
+        return;
+    }
+    for (ordinal, replica) in observed.replicas() {
+        let is_initial_voter = replica.service.is_some() && genesis.voters.contains(&replica.id);
+        if !is_initial_voter || replica.not_ready != Some(NotReadyCode::NotBootstrapped) {
+            continue;
+        }
+        let Some(link) = observed.link(ordinal) else { continue };
         let genesis = genesis.clone();
         tokio::spawn(async move {
             if let Err(error) = replicas::send_genesis(&[link], &genesis).await {
@@ -53,11 +57,20 @@ fn suggestions(
     use NotReadyCode::{NotBootstrapped, Removed, Retired, Starting, Stopping};
     // Most other codes take precedence over `NoLeader`, and so can hide it.
     let needs_peers = |code| !matches!(code, NotBootstrapped | Starting | Stopping | Retired | Removed);
-    let peer =
-        |address: &String| Some(SocketAddr::new(address.parse::<SocketAddr>().ok()?.ip(), PEER_PORT.try_into().ok()?));
-    let others = |own: &String| addresses.values().filter(|other| *other != own).filter_map(peer).collect();
-    let cut_off = addresses.iter().filter(|(ordinal, _)| not_ready(**ordinal).is_some_and(needs_peers));
-    cut_off.map(|(ordinal, address)| (*ordinal, others(address))).collect()
+    let mut suggestions = Vec::new();
+    for (ordinal, own) in addresses {
+        if not_ready(*ordinal).is_some_and(needs_peers) {
+            let others = addresses.values().filter(|other| *other != own);
+            suggestions.push((*ordinal, others.filter_map(|other| peer_address(other)).collect()));
+        }
+    }
+    suggestions
+}
+
+/// Returns the address of the peer port in the pod with this client address.
+fn peer_address(client_address: &str) -> Option<SocketAddr> {
+    let client_address: SocketAddr = client_address.parse().ok()?;
+    Some(SocketAddr::new(client_address.ip(), PEER_PORT.try_into().ok()?))
 }
 
 #[cfg(test)]

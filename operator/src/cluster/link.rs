@@ -34,6 +34,7 @@ pub async fn contact_pods(
     join_all(calls).await.into_iter().flatten().collect()
 }
 
+/// Fetches one replica's status, first over TLS and then, if that is permitted, in plaintext.
 async fn contact(
     service: &Service,
     address: &str,
@@ -48,17 +49,21 @@ async fn contact(
         },
         (None, _) | (_, None) => Contact::Unknown,
     };
-    if mode.is_none_or(|mode| permits_old_image(service, mode))
-        && let Ok(report) = replicas::status(&link(None)).await
-        && (mode.is_none() || report.tls.is_none())
-    {
-        return (Contact::Plaintext, Some(report));
+
+    let may_try_plaintext = mode.is_none_or(|mode| permits_old_image(service, mode));
+    if may_try_plaintext && let Ok(report) = replicas::status(&link(None)).await {
+        // A replica that reports TLS is no old image, so its plaintext answer does not replace the failed call.
+        let is_plaintext = mode.is_none() || report.tls.is_none();
+        if is_plaintext {
+            return (Contact::Plaintext, Some(report));
+        }
     }
     (failure, None)
 }
 
+/// Returns true if a pod with certificates may turn out to run an image that ignores them.
 fn permits_old_image(service: &Service, mode: &TlsMode) -> bool {
-    let is_required = service.status.tls.as_ref().is_some_and(|it| it.clients.max(it.peers) == TlsLevel::Required);
+    let is_required = service.status.tls.as_ref().is_some_and(|tls| tls.clients.max(tls.peers) == TlsLevel::Required);
     service.fault_model == FaultModel::Crash && !mode.clients_required && !is_required
 }
 

@@ -126,9 +126,9 @@ impl Metrics {
         archived: Option<i64>,
     ) {
         let labels = resource_labels(namespace, name);
-        for (family, value) in
-            [(&self.backed_up, is_good.map(i64::from)), (&self.last_backup, time), (&self.archived_until, archived)]
-        {
+        let series =
+            [(&self.backed_up, is_good.map(i64::from)), (&self.last_backup, time), (&self.archived_until, archived)];
+        for (family, value) in series {
             if let Some(value) = value {
                 family.get_or_create(&labels).set(value);
             } else {

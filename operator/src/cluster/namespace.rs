@@ -67,7 +67,8 @@ impl Cluster<'_> {
 
     /// Reads an object that the spec's `field` asks for. Fails if the operator must not write it.
     pub async fn claim<K: Namespaced>(&self, name: &str, field: &str) -> Result<Option<K>, Problem> {
-        let (kind, found) = (K::kind(&()), self.get::<K>(name).await?);
+        let kind = K::kind(&());
+        let found = self.get::<K>(name).await?;
         let (reason, message) = match found.as_ref().map(|found| Ownership::of(self.service, found.meta())) {
             None | Some(Ownership::Ours | Ownership::Orphan) => return Ok(found),
             Some(Ownership::Former) => {
@@ -84,11 +85,14 @@ impl Cluster<'_> {
     /// Writes a Service that the spec's `field` asks for, unless it is up to date.
     pub async fn keep_service(&self, wanted: KubernetesService, field: &str) -> Result<(), Problem> {
         let found = self.claim::<KubernetesService>(&wanted.name_any(), field).await?;
-        let is_current = found.is_some_and(|found| {
-            Ownership::of(self.service, &found.metadata) == Ownership::Ours
-                && drift::difference(&Object::Service(wanted.clone().into()), &Object::Service(found.into()), false)
-                    .is_none()
-        });
+        let is_current = match found {
+            Some(found) if Ownership::of(self.service, &found.metadata) == Ownership::Ours => {
+                let wanted = Object::Service(Box::new(wanted.clone()));
+                let found = Object::Service(Box::new(found));
+                drift::difference(&wanted, &found, false).is_none()
+            }
+            Some(_) | None => false,
+        };
         if !is_current {
             self.apply(&wanted).await?;
         }
@@ -105,7 +109,8 @@ impl Cluster<'_> {
     /// Creates or updates an object by server-side apply.
     pub async fn apply<K: Namespaced>(&self, object: &K) -> Result<(), Error> {
         self.context.metrics.count_write_of(&K::kind(&()));
-        let (name, parameters) = (object.name_any(), PatchParams::apply(MANAGER).force());
+        let name = object.name_any();
+        let parameters = PatchParams::apply(MANAGER).force();
         let applied = self.api::<K>().patch(&name, &parameters, &Patch::Apply(object)).await;
         applied.map(drop).map_err(failed::<K>("apply", &name))
     }

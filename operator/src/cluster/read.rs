@@ -32,6 +32,7 @@ pub async fn secret(context: &Context, service: &Service, name: &str) -> Result<
     })
 }
 
+/// Reads an object of the service's namespace. Returns `None` if it does not exist.
 pub async fn get<K>(context: &Context, service: &Service, name: &str) -> Result<Option<Box<K>>, Error>
 where
     K: kube::Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,

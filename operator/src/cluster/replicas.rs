@@ -1,5 +1,6 @@
 //! Calls to the replicas' admin API.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -9,7 +10,6 @@ use lockstep_tls::Certificates;
 use lockstep_types::{Genesis, NotReadyCode, ReplicaId, Slot};
 
 use crate::build::CLIENT_PORT;
-use crate::model::observed::tls::PodTls;
 use crate::model::observed::{Diverged, Members, Observed, Replica, Token};
 
 /// The timeout of a status call. A replica answers without consulting its peers, so this only allows for a busy node.
@@ -63,19 +63,24 @@ pub async fn join(replica: &Link, genesis: &Genesis, slot: Slot) -> Result<(), A
 
 fn read(status: ReplicaStatus, not_ready_code: Option<NotReadyCode>) -> Replica {
     let lag = status.lag();
-    let known = status.membership.as_ref().is_some_and(|known| known.configuration.slot_of(status.replica).is_some());
+    let is_member =
+        status.membership.as_ref().is_some_and(|known| known.configuration.slot_of(status.replica).is_some());
     let diverged =
         status.divergence.map(|found| Diverged { resolved: found.doubt == StateDoubt::Over, text: found.text });
     // A fenced or compiling replica applies nothing. In an idle service it would still show little or no lag.
-    let healthy =
+    let is_applying =
         diverged.as_ref().is_none_or(|found| found.resolved) && not_ready_code != Some(NotReadyCode::ExecutionStalled);
-    let caught_up =
-        known && healthy && lag <= CAUGHT_UP_LAG && status.leader_heard.is_some_and(|heard| heard <= CAUGHT_UP_CONTACT);
+    let hears_leader = status.leader_heard.is_some_and(|heard| heard <= CAUGHT_UP_CONTACT);
+    let caught_up = is_member && is_applying && lag <= CAUGHT_UP_LAG && hears_leader;
+
     let members = status.membership.map(|known| Members { configuration: known.configuration, settled: known.settled });
     let is_leader = status.role == Role::Leader;
-    let others =
-        status.members.iter().filter(|member| is_leader && member.connected && member.replica != status.replica);
-    let connected_peers = others.map(|member| member.replica).collect();
+    let connected_peers = if is_leader {
+        let others = status.members.iter().filter(|member| member.connected && member.replica != status.replica);
+        others.map(|member| member.replica).collect()
+    } else {
+        BTreeSet::new()
+    };
     Replica {
         members,
         caught_up,
@@ -106,6 +111,7 @@ pub struct Link {
 impl Link {
     /// Creates a client.
     pub fn connect(&self) -> Result<AdminClient, AdminError> {
+        debug_assert!(self.certificates.is_none() || self.token.is_none(), "the token must never be sent over TLS");
         AdminClient::connect_by(&self.secure(Routes::default()), &self.address, self.token.as_deref())
     }
 
@@ -121,11 +127,13 @@ impl Link {
 impl Observed {
     /// Returns the way to call the replica at this place, or `None` if its address or the credentials are missing.
     pub fn link(&self, ordinal: usize) -> Option<Link> {
+        // The replicas of other sites are called only over TLS.
         if let Some(address) = self.sites.addresses.get(&ordinal) {
             return Some(Link { address: address.clone(), certificates: Some(self.tls.admin.clone()?), token: None });
         }
         let address = self.addresses.get(&ordinal)?.clone();
-        if !self.tls.pods.get(&ordinal).is_none_or(PodTls::is_plaintext) {
+        let uses_tls = self.tls.pods.get(&ordinal).is_some_and(|pod| !pod.is_plaintext());
+        if uses_tls {
             return Some(Link { address, certificates: Some(self.tls.admin.clone()?), token: None });
         }
         let Token::Present(token) = &self.token else { return None };

@@ -69,7 +69,8 @@ pub async fn action_completed(context: &Context, resource: &ReplicatedService, s
 /// Logs a routine change that is not an action of the decision, and publishes an event for it.
 pub async fn routine(context: &Context, resource: &ReplicatedService, reason: Reason, note: &str) {
     let reason = reason.as_str();
-    let (service, namespace) = (resource.name_any(), resource.namespace().unwrap_or_default());
+    let service = resource.name_any();
+    let namespace = resource.namespace().unwrap_or_default();
     tracing::info!(service, namespace, reason, detail = note, "action completed");
     publish(context, &resource.object_ref(&()), None, EventType::Normal, reason, note).await;
 }
@@ -79,17 +80,24 @@ pub async fn routine(context: &Context, resource: &ReplicatedService, reason: Re
 /// The resource does not fit its Rust type, so the status is patched as JSON.
 pub async fn unreadable(context: &Context, meta: &ObjectMeta, error: &str) -> Result<(), Error> {
     let kind = ApiResource::erase::<ReplicatedService>(&());
-    let (name, namespace) = (meta.name.clone().unwrap_or_default(), meta.namespace.clone().unwrap_or_default());
+    let name = meta.name.clone().unwrap_or_default();
+    let namespace = meta.namespace.clone().unwrap_or_default();
     let api: Api<DynamicObject> = Api::namespaced_with(context.client.clone(), &namespace, &kind);
     let message = format!("the resource cannot be read: {error}; correct it, or install the CRD of this release");
     let Some(found) = api.get_opt(&name).await.map_err(Error::kube("failed to read the resource"))? else {
         return Ok(());
     };
     let previous: Vec<_> = found.data["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    let is_reported = |it: &Value| it["type"] == STALLED && it["message"] == message.as_str();
-    if previous.iter().any(|it| is_reported(it) && it["observedGeneration"] == json!(meta.generation)) {
+    let is_reported = |condition: &Value| {
+        condition["type"] == STALLED
+            && condition["message"] == message.as_str()
+            && condition["observedGeneration"] == json!(meta.generation)
+    };
+    if previous.iter().any(is_reported) {
         return Ok(());
     }
+
+    // Ready, Degraded and Stalled are replaced. A condition that rests on an observation can no longer be true.
     let condition = |type_: &str, status: &str| {
         json!({"type": type_, "status": status, "reason": Reason::Unreadable.as_str(), "message": message,
                "observedGeneration": meta.generation, "lastTransitionTime": now()})
@@ -106,6 +114,7 @@ pub async fn unreadable(context: &Context, meta: &ObjectMeta, error: &str) -> Re
     api.patch_status(&name, &PatchParams::default(), &Patch::Merge(patch))
         .await
         .map_err(Error::kube("failed to write the status"))?;
+
     let reference = ObjectReference {
         api_version: Some(kind.api_version.clone()),
         kind: Some(kind.kind.clone()),
@@ -131,81 +140,96 @@ async fn transitions(context: &Context, reference: &ObjectReference, before: &St
 
 /// Returns an event for a new version of the code, or for a new step towards one.
 fn code_event(before: &Status, after: &Status) -> Option<Event> {
-    let (reason, note, action) = match after.code.as_ref().filter(|_| before.code != after.code) {
-        Some(code) => {
-            let note = format!("code {} is active as version {}", code.sha256, code.version);
-            (Reason::CodeActivated.to_string(), note, format!("ActivateVersion{}", code.version))
-        }
-        None => {
-            let step = after.condition(CODE_ACTIVE).filter(|step| step.status != "True")?;
-            let is_step = |condition: &Condition| condition.reason == step.reason;
-            // A problem has its event from the Degraded condition.
-            let is_new = !before.condition(CODE_ACTIVE).is_some_and(is_step);
-            if !is_new || !after.condition(PROGRESSING).is_some_and(|it| is_step(it) && it.status == "True") {
-                return None;
-            }
-            let version = after.code.as_ref().map_or(0, |code| code.version);
-            (step.reason.clone(), step.message.clone(), format!("PrepareVersion{}", version.saturating_add(1)))
-        }
-    };
-    // The recorder merges events with the same reason and action, and keeps the first note.
-    Some(Event { type_: EventType::Normal, reason, note: Some(note), action, secondary: None })
+    // The recorder merges events with the same reason and action, and keeps the first note. Each action therefore
+    // names its version.
+    let event =
+        |reason, note, action| Event { type_: EventType::Normal, reason, note: Some(note), action, secondary: None };
+    if let Some(code) = &after.code
+        && before.code != after.code
+    {
+        let note = format!("code {} is active as version {}", code.sha256, code.version);
+        return Some(event(Reason::CodeActivated.to_string(), note, format!("ActivateVersion{}", code.version)));
+    }
+
+    let step = after.condition(CODE_ACTIVE).filter(|step| step.status != "True")?;
+    let is_step = |condition: &Condition| condition.reason == step.reason;
+    let is_new = !before.condition(CODE_ACTIVE).is_some_and(is_step);
+    // A problem has its event from the Degraded condition.
+    let is_progress = holding(after, PROGRESSING).is_some_and(is_step);
+    if !is_new || !is_progress {
+        return None;
+    }
+    let version = after.code.as_ref().map_or(0, |code| code.version);
+    Some(event(step.reason.clone(), step.message.clone(), format!("PrepareVersion{}", version.saturating_add(1))))
 }
 
+/// Returns the condition of this type if it is true.
+fn holding<'a>(status: &'a Status, type_: &str) -> Option<&'a Condition> {
+    status.condition(type_).filter(|condition| condition.status == "True")
+}
+
+/// Returns the type, the reason and the note of an event for each change of a condition that deserves one.
 fn changes(before: &Status, after: &Status) -> Vec<(EventType, String, String)> {
-    let holds =
-        |status: &Status, type_: &str| status.condition(type_).is_some_and(|condition| condition.status == "True");
     let mut changes = vec![];
-    if let Some(degraded) = after.condition(DEGRADED).filter(|condition| condition.status == "True") {
-        let known = before.condition(DEGRADED);
-        if known.is_none_or(|known| (&known.status, &known.reason) != (&degraded.status, &degraded.reason)) {
+    if let Some(degraded) = holding(after, DEGRADED) {
+        let is_known = holding(before, DEGRADED).is_some_and(|known| known.reason == degraded.reason);
+        if !is_known {
             changes.push((EventType::Warning, degraded.reason.clone(), degraded.message.clone()));
         }
     }
+
     // Degraded may have another reason, or may have had this one for another replica.
-    let evidence = |status: &Status| {
-        let faulty = status.condition(REPLICA_FAULTY).filter(|condition| condition.status == "True")?;
-        Some((faulty.reason.clone(), faulty.message.clone()))
-    };
-    if let Some((reason, message)) = evidence(after).filter(|new| evidence(before).as_ref() != Some(new)) {
-        changes.retain(|(_, other, _)| *other != reason);
-        changes.push((EventType::Warning, reason, message));
+    if let Some(faulty) = holding(after, REPLICA_FAULTY) {
+        let known = holding(before, REPLICA_FAULTY);
+        let is_known = known.is_some_and(|known| known.reason == faulty.reason && known.message == faulty.message);
+        if !is_known {
+            changes.retain(|(_, reason, _)| *reason != faulty.reason);
+            changes.push((EventType::Warning, faulty.reason.clone(), faulty.message.clone()));
+        }
     }
+
     if let Some(warning) = after.condition(SECURITY_WARNING)
         && before.condition(SECURITY_WARNING).is_none_or(|known| known.message != warning.message)
     {
         changes.push((EventType::Warning, warning.reason.clone(), warning.message.clone()));
     }
-    let problems = [BACKED_UP, DELIVERING, WEB_CONFIGURED, SPREAD, LEADER_IN_PREFERRED_ZONE]
-        .map(|type_| new_problem(type_, before, after));
-    changes.extend(problems.into_iter().flatten().map(|(reason, message)| (EventType::Warning, reason, message)));
+    for type_ in [BACKED_UP, DELIVERING, WEB_CONFIGURED, SPREAD, LEADER_IN_PREFERRED_ZONE] {
+        if let Some((reason, message)) = new_problem(type_, before, after) {
+            changes.push((EventType::Warning, reason, message));
+        }
+    }
+
+    // A further repair changes only the message.
     for repair in [Reason::StateRebuilt, Reason::CorruptionRepaired] {
-        let message = |status: &Status| {
-            status.condition(DEGRADED).filter(|it| it.reason == repair.as_str()).map(|it| it.message.clone())
-        };
-        if let Some(new) = message(after).filter(|new| message(before).as_ref() != Some(new)) {
-            changes.push((EventType::Warning, repair.to_string(), new));
+        let is_repair = |condition: &&Condition| condition.reason == repair.as_str();
+        let Some(repaired) = after.condition(DEGRADED).filter(is_repair) else { continue };
+        let is_known =
+            before.condition(DEGRADED).filter(is_repair).is_some_and(|known| known.message == repaired.message);
+        if !is_known {
+            changes.push((EventType::Warning, repair.to_string(), repaired.message.clone()));
         }
     }
-    if let Some(available) = after.condition(AVAILABLE).filter(|it| it.status != "Unknown") {
-        match (holds(before, AVAILABLE), holds(after, AVAILABLE)) {
-            (true, false) => {
-                changes.push((EventType::Warning, Reason::Unavailable.to_string(), available.message.clone()))
-            }
-            (false, true) => {
-                changes.push((EventType::Normal, Reason::Available.to_string(), available.message.clone()))
-            }
-            _ => {}
+
+    if let Some(available) = after.condition(AVAILABLE)
+        && available.status != "Unknown"
+    {
+        let was_available = holding(before, AVAILABLE).is_some();
+        let is_available = available.status == "True";
+        if was_available && !is_available {
+            changes.push((EventType::Warning, Reason::Unavailable.to_string(), available.message.clone()));
+        } else if !was_available && is_available {
+            changes.push((EventType::Normal, Reason::Available.to_string(), available.message.clone()));
         }
     }
-    if !holds(before, READY)
-        && let Some(ready) = after.condition(READY).filter(|condition| condition.status == "True")
+    if holding(before, READY).is_none()
+        && let Some(ready) = holding(after, READY)
     {
         changes.push((EventType::Normal, Reason::Ready.to_string(), ready.message.clone()));
     }
     changes
 }
 
+/// Publishes an event, and also logs it if it is a warning.
 async fn publish(
     context: &Context,
     reference: &ObjectReference,
@@ -216,12 +240,14 @@ async fn publish(
 ) {
     if matches!(type_, EventType::Warning) {
         let name = |name: &Option<String>| name.clone().unwrap_or_default();
-        let (service, namespace) = (name(&reference.name), name(&reference.namespace));
+        let service = name(&reference.name);
+        let namespace = name(&reference.namespace);
         tracing::warn!(service, namespace, reason, detail = note, "service needs attention");
     }
     let event = Event {
         type_,
         reason: reason.to_owned(),
+        // The API server limits a note to 1 KiB.
         note: Some(note[..note.floor_char_boundary(1000)].to_owned()),
         // The recorder merges events that differ only in their notes, and keeps the first note.
         action: format!("{reason}-{}", drift::hash(&json!(note))),
@@ -239,7 +265,8 @@ async fn record(context: &Context, reference: &ObjectReference, event: &Event) {
 /// Returns the reason and the message of a warning, if a condition that should hold has a new problem.
 fn new_problem(type_: &str, before: &Status, after: &Status) -> Option<(String, String)> {
     let has_remedy = |reason: &str| Reason::named(reason).and_then(Reason::remedy).is_some();
-    let problem = after.condition(type_).filter(|it| it.status == "False" && has_remedy(&it.reason))?;
+    let problem =
+        after.condition(type_).filter(|condition| condition.status == "False" && has_remedy(&condition.reason))?;
     let is_known = before.condition(type_).is_some_and(|known| known.reason == problem.reason);
     (!is_known).then(|| (problem.reason.clone(), problem.message.clone()))
 }

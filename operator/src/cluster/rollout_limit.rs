@@ -25,18 +25,22 @@ impl RolloutLimiter {
 
     /// Returns true if the rollouts of services other than `uid` exhaust the limit.
     pub fn is_full(&self, uid: &str, now: Instant) -> bool {
-        let moving = |(other, step): &(&String, &Instant)| *other != uid && now.duration_since(**step) < STALLED;
-        self.last_progress.iter().filter(moving).count() >= self.limit
+        let others = self.last_progress.iter().filter(|(other, _)| *other != uid);
+        let moving = others.filter(|(_, progress)| now.duration_since(**progress) < STALLED);
+        moving.count() >= self.limit
     }
 
     /// Admits the rollout of `uid`, or confirms that it is admitted. Returns false if the limit is reached.
     pub fn try_admit(&mut self, uid: &str, now: Instant) -> bool {
-        let free = !self.is_full(uid, now);
+        if self.is_full(uid, now) {
+            return false;
+        }
         // Asking again is not progress, so a rollout whose eviction stays blocked eventually stalls.
-        if free && self.last_progress.get(uid).is_none_or(|step| now.duration_since(*step) >= STALLED) {
+        let is_moving = self.last_progress.get(uid).is_some_and(|progress| now.duration_since(*progress) < STALLED);
+        if !is_moving {
             self.record_progress(uid, now);
         }
-        free
+        true
     }
 
     /// Records that the rollout of `uid` completed a step.

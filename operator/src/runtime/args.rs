@@ -96,8 +96,8 @@ fn seconds(text: &str) -> Result<Duration, String> {
 }
 
 fn registry(text: &str) -> Result<String, String> {
-    let is_part =
-        |part: &str| !part.is_empty() && part.chars().all(|it| it.is_ascii_alphanumeric() || "-._:".contains(it));
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || "-._:".contains(character);
+    let is_part = |part: &str| !part.is_empty() && part.chars().all(is_allowed);
     let text = text.trim_end_matches('/');
     if text.split('/').all(is_part) {
         Ok(text.to_owned())

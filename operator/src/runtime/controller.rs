@@ -47,6 +47,7 @@ pub async fn wait_for_crd(client: &Client, namespace: Option<&str>) {
         match api.list(&ListParams::default().limit(1)).await {
             Ok(_) => return,
             Err(kube::Error::Api(status)) if status.code == 404 => {
+                // Twelve attempts take a minute.
                 if attempts.is_multiple_of(12) {
                     tracing::error!(
                         "the ReplicatedService CRD is not installed; apply crds/ or install charts/lockstep-crds \
@@ -73,11 +74,16 @@ pub async fn run(
     let all = watcher::Config::default().page_size(PAGE);
     let ours = all.clone().labels(&format!("app.kubernetes.io/managed-by={MANAGER}"));
     let controller = Controller::new(scoped::<Guarded>(&client, namespace), all.clone());
-    let (services, shared) = (controller.store(), operator.clone());
+
+    // Two loops run beside the controller, and read its cache of the resources.
+    let services = controller.store();
     let exists = |namespace: &str, name: &str| services.get(&ObjectRef::new(name).within(namespace)).is_some();
+    let shared = operator.clone();
     let watching_backups =
         crate::features::backup::watch::run(&shared.context, scoped(&client, namespace), all, exists);
     let pruning = prune_deleted(operator.clone(), controller.store());
+
+    // A shutdown closes the semaphore, so that it waits only for the reconciles that have started.
     let turns = Arc::new(Semaphore::new(concurrency.into()));
     let closing = turns.clone();
     let reconciling = controller
@@ -97,6 +103,8 @@ pub async fn run(
                 tracing::debug!(%error, "controller error");
             }
         });
+
+    // Only the controller ever returns.
     tokio::select! {
         () = reconciling => {}
         () = pruning => {}
@@ -109,7 +117,8 @@ pub async fn run(
 async fn prune_deleted(operator: Arc<Operator>, store: Store<Guarded>) {
     loop {
         tokio::time::sleep(operator.context.poll).await;
-        operator.retain(&store.state().iter().map(|resource| target(resource)).collect());
+        let existing = store.state().iter().map(|resource| target(resource)).collect();
+        operator.retain(&existing);
     }
 }
 
@@ -121,6 +130,7 @@ fn target(resource: &Guarded) -> Target {
     }
 }
 
+/// Returns the endpoint of a kind in `namespace`, or in all namespaces.
 pub(super) fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<K>
 where
     K: Resource<DynamicType = (), Scope = kube::core::NamespaceResourceScope>,
@@ -152,7 +162,8 @@ where
 
 /// Runs one reconcile with the resource's state, and schedules the next.
 async fn on_trigger(cached: Arc<Guarded>, operator: Arc<Operator>) -> Result<Next, Error> {
-    let (context, target) = (&operator.context, target(&cached));
+    let context = &operator.context;
+    let target = target(&cached);
     let mut state = operator.take_state(&target);
     let started = Instant::now();
     let result = reconcile(context, &target, &mut state).await;
@@ -169,13 +180,16 @@ async fn on_trigger(cached: Arc<Guarded>, operator: Arc<Operator>) -> Result<Nex
             if let Some(result) = metric_label(&outcome) {
                 context.metrics.count_reconcile(result);
             }
-            let delay = delay(&outcome, &mut state, context.poll, Instant::now(), rand::random());
-            Ok(delay.map_or_else(Next::await_change, Next::requeue))
+            match delay(&outcome, &mut state, context.poll, Instant::now(), rand::random()) {
+                Some(delay) => Ok(Next::requeue(delay)),
+                None => Ok(Next::await_change()),
+            }
         }
         Err(error) if error.is_conflict() => {
             context.metrics.count_reconcile(ReconcileResult::Conflict);
             Ok(Next::requeue(AT_ONCE))
         }
+        // The controller passes the error to `on_error`, which schedules the retry.
         Err(error) => Err(error),
     };
     operator.put_state(target, state);
@@ -184,7 +198,8 @@ async fn on_trigger(cached: Arc<Guarded>, operator: Arc<Operator>) -> Result<Nex
 
 /// Schedules the retry of a failed reconcile.
 fn on_error(cached: Arc<Guarded>, error: &Error, operator: Arc<Operator>) -> Next {
-    let (context, target) = (&operator.context, target(&cached));
+    let context = &operator.context;
+    let target = target(&cached);
     let mut state = operator.take_state(&target);
     let attempts = state.reconcile_failed();
     let retry_in = backoff(attempts, rand::random());
@@ -212,7 +227,7 @@ fn metric_label(outcome: &Outcome) -> Option<ReconcileResult> {
 /// The longer the service has been in the same wait, the longer the delay, up to the `poll` interval of an idle
 /// service. Code that is not active yet, or a backup's Job, may need an earlier reconcile.
 fn delay(outcome: &Outcome, state: &mut ServiceState, poll: Duration, now: Instant, random: u8) -> Option<Duration> {
-    let (wait, fixed) = match outcome {
+    let (wait_reason, fixed_delay) = match outcome {
         Outcome::Gone | Outcome::Unreadable | Outcome::Invalid => return None,
         Outcome::NotAdmitted => return Some(AT_ONCE),
         Outcome::Acted(action) => (None, Some(delay_after(action))),
@@ -221,11 +236,21 @@ fn delay(outcome: &Outcome, state: &mut ServiceState, poll: Duration, now: Insta
         Outcome::Waiting(wait) => (Some(wait.reason()), None),
         Outcome::Refused | Outcome::Converged => (None, Some(poll)),
     };
-    let waited = state.record_wait(wait, now);
-    let delay = fixed.unwrap_or_else(|| jitter((waited / 4).min(poll).max(SOON), random));
-    Some(state.features.recheck().map_or(delay, |recheck| recheck.min(delay)))
+    let waited = state.record_wait(wait_reason, now);
+    let delay = match fixed_delay {
+        Some(delay) => delay,
+        None => {
+            let growing_delay = (waited / 4).min(poll).max(SOON);
+            jitter(growing_delay, random)
+        }
+    };
+    match state.features.recheck() {
+        Some(recheck) => Some(recheck.min(delay)),
+        None => Some(delay),
+    }
 }
 
+/// Returns the delay until the effect of `action` can be observed.
 fn delay_after(action: &Action) -> Duration {
     match action {
         Action::ReplacePod { .. }
@@ -253,7 +278,8 @@ fn delay_after(action: &Action) -> Duration {
 
 /// Returns half a second, doubled for each further failure up to a minute, plus jitter.
 fn backoff(attempts: u32, random: u8) -> Duration {
-    let base = Duration::from_millis(500) * 2_u32.saturating_pow(attempts.saturating_sub(1).min(7));
+    let doublings = attempts.saturating_sub(1).min(7);
+    let base = Duration::from_millis(500) * 2_u32.saturating_pow(doublings);
     jitter(base.min(Duration::from_secs(60)), random)
 }
 

@@ -46,13 +46,13 @@ impl Lease {
     /// Returns once this process holds the lease.
     pub async fn acquire(&self) {
         let mut last_seen: Option<Renewal> = None;
-        let mut logged = String::new();
+        let mut logged_holder = String::new();
         loop {
             match self.try_acquire(&mut last_seen).await {
                 Ok(None) => return,
-                Ok(Some(holder)) if holder != logged => {
+                Ok(Some(holder)) if holder != logged_holder => {
                     tracing::info!(%holder, "standing by: another operator holds the lease");
-                    logged = holder;
+                    logged_holder = holder;
                 }
                 Ok(Some(_)) => {}
                 Err(error) => tracing::warn!(%error, "failed to acquire the lease; retrying"),
@@ -65,7 +65,11 @@ impl Lease {
     pub async fn hold(&self) {
         let mut renewed = Instant::now();
         while renewed.elapsed() < DEADLINE {
-            tokio::time::sleep(if renewed.elapsed() < PERIOD { PERIOD } else { Duration::from_secs(1) }).await;
+            // After a failure, the holder retries sooner, so that it gets several attempts before the deadline.
+            let pause = if renewed.elapsed() < PERIOD { PERIOD } else { Duration::from_secs(1) };
+            tokio::time::sleep(pause).await;
+
+            // A candidate counts from a later moment than this one, so the holder never overestimates its time.
             let started = Instant::now();
             match tokio::time::timeout(PERIOD, self.renew()).await {
                 Ok(Ok(true)) => renewed = started,
@@ -95,27 +99,30 @@ impl Lease {
 
     /// Returns `None` if this process now holds the lease, and otherwise the current holder.
     async fn try_acquire(&self, last_seen: &mut Option<Renewal>) -> Result<Option<String>, kube::Error> {
-        let Some(mut lease) = self.api.get_opt(&self.name).await? else {
-            let mut lease = KubernetesLease {
-                metadata: ObjectMeta { name: Some(self.name.clone()), ..Default::default() },
-                spec: None,
-            };
-            self.take(&mut lease);
-            return Ok(match self.api.create(&PostParams::default(), &lease).await {
-                Ok(_) => None,
-                Err(error) if conflict(&error) => Some("another".to_owned()),
-                Err(error) => return Err(error),
-            });
-        };
+        let Some(mut lease) = self.api.get_opt(&self.name).await? else { return self.try_create().await };
         let holder = holder(&lease).to_owned();
         let version = lease.resource_version().unwrap_or_default();
-        if !holder.is_empty() && holder != self.identity && !expired(last_seen, &version, Instant::now()) {
+        let is_held_by_another = !holder.is_empty() && holder != self.identity;
+        if is_held_by_another && !expired(last_seen, &version, Instant::now()) {
             return Ok(Some(holder));
         }
         self.take(&mut lease);
         match self.write(lease).await {
             Ok(()) => Ok(None),
-            Err(error) if conflict(&error) => Ok(Some(holder)),
+            Err(error) if is_conflict(&error) => Ok(Some(holder)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates the lease with this process as its holder. The result is that of [`Self::try_acquire`].
+    async fn try_create(&self) -> Result<Option<String>, kube::Error> {
+        let metadata = ObjectMeta { name: Some(self.name.clone()), ..Default::default() };
+        let mut lease = KubernetesLease { metadata, spec: None };
+        self.take(&mut lease);
+        match self.api.create(&PostParams::default(), &lease).await {
+            Ok(_) => Ok(None),
+            // Another process has created it since the read. The next attempt learns its name.
+            Err(error) if is_conflict(&error) => Ok(Some("another".to_owned())),
             Err(error) => Err(error),
         }
     }
@@ -127,9 +134,11 @@ impl Lease {
             return Ok(false);
         }
         lease.spec.get_or_insert_default().renew_time = Some(MicroTime(Timestamp::now()));
-        self.write(lease).await.map(|()| true)
+        self.write(lease).await?;
+        Ok(true)
     }
 
+    /// Makes this process the holder in `lease`, which the caller must then write.
     fn take(&self, lease: &mut KubernetesLease) {
         let now = MicroTime(Timestamp::now());
         let before = lease.spec.take().unwrap_or_default();
@@ -150,11 +159,12 @@ impl Lease {
     }
 }
 
+/// Returns the identity of the holder, which is empty if the lease is free.
 fn holder(lease: &KubernetesLease) -> &str {
     lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_deref()).unwrap_or_default()
 }
 
-fn conflict(error: &kube::Error) -> bool {
+fn is_conflict(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 409)
 }
 

@@ -48,7 +48,9 @@ impl Operator {
         for (deleted, _) in states.extract_if(|target, _| !existing.contains(target)) {
             self.context.rollouts().release(&deleted.uid);
             // Metrics are labelled by name, so a new resource of the same name takes over the series.
-            if !existing.iter().any(|other| other.namespace == deleted.namespace && other.name == deleted.name) {
+            let is_recreated =
+                existing.iter().any(|other| other.namespace == deleted.namespace && other.name == deleted.name);
+            if !is_recreated {
                 self.context.metrics.remove_resource(&deleted.namespace, &deleted.name);
             }
         }

@@ -30,6 +30,7 @@ impl Needs {
         }
     }
 
+    /// Returns why the operator is not ready, if it is not.
     async fn obstacle(&self) -> Option<&'static str> {
         let services = scoped::<Guarded>(&self.client, self.namespace.as_deref());
         match services.list(&ListParams::default().limit(1)).await {
@@ -38,8 +39,12 @@ impl Needs {
             Err(_) => return Some("the operator cannot list ReplicatedServices; check its role and the API server"),
         }
         let (namespace, name) = self.lease.as_ref()?;
-        let lease = Api::<Lease>::namespaced(self.client.clone(), namespace).get_opt(name).await;
-        lease.is_err().then_some("the operator cannot read its Lease; check its role")
+        let leases = Api::<Lease>::namespaced(self.client.clone(), namespace);
+        match leases.get_opt(name).await {
+            // A missing Lease is no obstacle, because the first candidate creates it.
+            Ok(_) => None,
+            Err(_) => Some("the operator cannot read its Lease; check its role"),
+        }
     }
 }
 

@@ -42,10 +42,14 @@ pub async fn pod(
     replaced: Option<&Pod>,
 ) -> Result<Verdict, Error> {
     let pod = new_pod(service, set, ordinal);
-    Ok(match (dry_run(context, service, &pod).await?, replaced) {
-        (Verdict::Rejected(message), Some(old)) if quota::fits_without(&message, old, &pod) => Verdict::Admitted,
-        (verdict, _) => verdict,
-    })
+    let verdict = dry_run(context, service, &pod).await?;
+    if let Verdict::Rejected(message) = &verdict
+        && let Some(old) = replaced
+        && quota::fits_without(message, old, &pod)
+    {
+        return Ok(Verdict::Admitted);
+    }
+    Ok(verdict)
 }
 
 /// Tries the claim of this ordinal.
@@ -55,9 +59,11 @@ pub async fn claim(context: &Context, service: &Service, set: &StatefulSet, ordi
 
 /// Builds the pod as the StatefulSet controller does.
 fn new_pod(service: &Service, set: &StatefulSet, ordinal: usize) -> Pod {
-    let (template, name) = (set.spec.clone().unwrap_or_default().template, service.pod_name(ordinal));
+    let template = set.spec.clone().unwrap_or_default().template;
+    let name = service.pod_name(ordinal);
     let mut spec = template.spec.unwrap_or_default();
-    (spec.hostname, spec.subdomain) = (Some(name.clone()), Some(service.peers_name()));
+    spec.hostname = Some(name.clone());
+    spec.subdomain = Some(service.peers_name());
     let source = PersistentVolumeClaimVolumeSource { claim_name: service.claim_name(ordinal), read_only: None };
     let volume = Volume { name: CLAIM.to_owned(), persistent_volume_claim: Some(source), ..Default::default() };
     spec.volumes.get_or_insert_default().insert(0, volume);
@@ -67,7 +73,9 @@ fn new_pod(service: &Service, set: &StatefulSet, ordinal: usize) -> Pod {
     let labels = pod.labels_mut();
     labels.insert(POD_NAME_LABEL.to_owned(), name.clone());
     labels.insert("apps.kubernetes.io/pod-index".to_owned(), ordinal.to_string());
-    labels.extend(revision.map(|revision| ("controller-revision-hash".to_owned(), revision)));
+    if let Some(revision) = revision {
+        labels.insert("controller-revision-hash".to_owned(), revision);
+    }
     // Some policies reject pods that have no controller.
     pod.metadata.owner_references = set.controller_owner_ref(&()).map(|owner| vec![owner]);
     pod.metadata.name = Some(name);
@@ -85,16 +93,20 @@ where
         Err(kube::Error::Api(status)) => status,
         Err(error) => return Err(failed(error)),
     };
+
+    // A webhook chooses its own status code. An object's name cannot contain these phrases.
+    let is_from_webhook =
+        ["admission webhook \"", "failed calling webhook"].iter().any(|phrase| status.message.contains(phrase));
+    if is_from_webhook {
+        return Ok(Verdict::Rejected(status.message.clone()));
+    }
     match status.code {
-        // A webhook chooses its own status code. An object's name cannot contain these phrases.
-        _ if ["admission webhook \"", "failed calling webhook"].iter().any(|it| status.message.contains(it)) => {
-            Ok(Verdict::Rejected(status.message.clone()))
-        }
         409 if status.reason == "AlreadyExists" => Ok(Verdict::Exists),
         403 if status.message.contains("cannot create resource") => {
             tracing::warn!(error = %status.message, "dry run is not permitted; upgrade the operator's role");
             Ok(Verdict::Unknown)
         }
+        // These say nothing about the object.
         401 | 409 | 429 | 500.. => Err(failed(kube::Error::Api(status))),
         _ => Ok(Verdict::Rejected(status.message.clone())),
     }

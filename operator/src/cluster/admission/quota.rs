@@ -13,20 +13,24 @@ pub fn fits_without(rejection: &str, old: &Pod, new: &Pod) -> bool {
     // A quota can be limited to a priority class, and then does not count a pod of another class.
     let class = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.priority_class_name.clone());
     let same_scope = class(new).is_none() || class(new) == class(old);
-    let fits = || {
-        let (_, figures) = rejection.split_once("exceeded quota: ")?.1.split_once(", requested: ")?;
-        let (requested, rest) = figures.split_once(", used: ")?;
-        let (used, limited) = rest.split_once(", limited: ")?;
-        for pair in requested.split(',') {
-            let (resource, _) = pair.split_once('=')?;
-            let others = figure(used, resource)?.checked_sub(usage(old, resource))?;
-            if others.checked_add(figure(requested, resource)?)? > figure(limited, resource)? {
-                return None;
-            }
+    same_scope && has_room_without(rejection, old) == Some(true)
+}
+
+/// Returns whether every resource stays within its limit once `old` is gone, or `None` if the message does not tell.
+fn has_room_without(rejection: &str, old: &Pod) -> Option<bool> {
+    let (_, quota) = rejection.split_once("exceeded quota: ")?;
+    let (_, figures) = quota.split_once(", requested: ")?;
+    let (requested, rest) = figures.split_once(", used: ")?;
+    let (used, limited) = rest.split_once(", limited: ")?;
+    for pair in requested.split(',') {
+        let (resource, _) = pair.split_once('=')?;
+        let used_by_others = figure(used, resource)?.checked_sub(usage(old, resource))?;
+        let used_afterwards = used_by_others.checked_add(figure(requested, resource)?)?;
+        if used_afterwards > figure(limited, resource)? {
+            return Some(false);
         }
-        Some(())
-    };
-    same_scope && fits().is_some()
+    }
+    Some(true)
 }
 
 /// Returns the value of `resource` in a list such as `A=1,B=2`, in thousandths.
@@ -43,16 +47,19 @@ fn usage(pod: &Pod, resource: &str) -> u128 {
     let Some(spec) = &pod.spec else { return 0 };
     let limit = resource.strip_prefix("limits.");
     let name = limit.or(resource.strip_prefix("requests.")).unwrap_or(resource);
-    let of = |container: &Container| {
+    let amount_of = |container: &Container| {
         let resources = container.resources.as_ref()?;
         let amounts = if limit.is_some() { &resources.limits } else { &resources.requests };
         Amount::parse(&amounts.as_ref()?.get(name)?.0).map(Amount::thousandths)
     };
+
+    // Sidecars run beside the containers. The other init containers run before them, one at a time.
     let is_sidecar = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
-    let init = || spec.init_containers.iter().flatten();
-    let running: u128 = spec.containers.iter().chain(init().filter(is_sidecar)).filter_map(of).sum();
+    let init_containers = || spec.init_containers.iter().flatten();
+    let running: u128 = spec.containers.iter().chain(init_containers().filter(is_sidecar)).filter_map(amount_of).sum();
+    let largest_init = init_containers().filter_map(amount_of).max().unwrap_or(0);
     let overhead = spec.overhead.as_ref().and_then(|overhead| Amount::parse(&overhead.get(name)?.0));
-    init().filter_map(of).fold(running, u128::max) + overhead.map_or(0, Amount::thousandths)
+    running.max(largest_init) + overhead.map_or(0, Amount::thousandths)
 }
 
 #[cfg(test)]

@@ -97,7 +97,10 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     };
 
     // 3. Observe. A pod may have responded during a failed observation, so its misses are not consecutive any more.
-    let observed = observe::observe(context, &service, state).await.inspect_err(|_| state.reset_failure_detector());
+    let observed = observe::observe(context, &service, state).await;
+    if observed.is_err() {
+        state.reset_failure_detector();
+    }
     let observed = report_unobserved(context, target, &resource, state.failures(), observed).await?;
     introductions::send(&observed);
     introductions::resend_genesis(&service, &observed);
@@ -105,7 +108,8 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     // 4. Track.
     let now = Instant::now();
     state.record_unreachable(decide::unreachable_pods(&service, &observed), now);
-    let history = state.history(&observed, context.rollouts().is_full(uid, now), now);
+    let rollout_limit_reached = context.rollouts().is_full(uid, now);
+    let history = state.history(&observed, rollout_limit_reached, now);
 
     // 5. Build.
     let prepared = state.features.prepare(context, &resource, &service, &observed, now).await;
@@ -115,9 +119,9 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     let sizing = decide::sizing(&service, &observed);
     let desired = build::build(&for_pods, sizing, observed.stateful_set(), tls.mode.as_ref());
 
-    // 6. Decide.
-    let fresh = ServiceId::from_bytes(rand::random());
-    let decision = decide::decide(&service, &desired, &observed, &history, hold.as_ref(), fresh);
+    // 6. Decide. The function is pure, so the id that a new service would get is drawn here.
+    let fresh_id = ServiceId::from_bytes(rand::random());
+    let decision = decide::decide(&service, &desired, &observed, &history, hold.as_ref(), fresh_id);
     tracing::debug!(service = %name, %namespace, %decision, "decided");
 
     // 7. Admit.
@@ -134,31 +138,39 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     let obstacles = find_obstacles(context, &service, &observed, &subject, state, now).await;
     let status = {
         let proven = proven::record(&service, decide::has_run(&service, &desired, &observed));
+        // The order matters: an earlier report takes precedence in shared conditions, and a later one may read it.
         let serving: [&dyn Report; 7] = [&code, &restore, &delivery, &backups, &obstacles, &observed.byzantine, &quota];
         let objects: [&dyn Report; 8] = [&tls, &policy, &web, &labels, &zones, &sites, &security, &proven];
         let reports = [&serving[..], &objects].concat();
         conditions::status(&service, &observed, &subject, history.last_error.as_deref(), &reports, &report::now())
     };
-    if matches!(&*subject, Decision::Wait(wait) if wait.is_absence()) {
+    let is_absent = matches!(&*subject, Decision::Wait(wait) if wait.is_absence());
+    if is_absent {
         // A stopped service must not raise the alert for services that are not ready.
         context.metrics.remove_resource(namespace, name);
     } else {
         context.metrics.set_ready(namespace, name, conditions::is_ready(&status));
         backups.export(&context.metrics, &service);
         context.metrics.set_certificate_expiry(namespace, name, tls.not_after);
-        if let Some(facts) = observed.byzantine.as_ref().filter(|facts| facts.is_confirmed) {
+        if let Some(facts) = &observed.byzantine
+            && facts.is_confirmed
+        {
             context.metrics.set_faulty(namespace, name, facts.faulty.len());
         }
     }
     report::status(context, &resource, status).await?;
 
     // 10. Apply.
+    if let Decision::Act(Action::SendGenesis { genesis, .. } | Action::Join { genesis, .. }) = &decision {
+        debug_assert_eq!(Some(genesis), service.recorded.as_ref(), "a replica may receive only the recorded genesis");
+    }
     let executor = Executor { context, service: &service, observed: &observed };
     if obstacles.may_create && state.try_retry(now) {
         executor.retry_creation().await;
     }
-    // Both patches of the Secret require its observed version.
-    if !matches!(decision, Decision::Act(Action::StoreAdminKey { .. })) {
+    // Both patches of the Secret require its observed version, so the second of them would fail.
+    let stores_admin_key = matches!(decision, Decision::Act(Action::StoreAdminKey { .. }));
+    if !stores_admin_key {
         executor.store_epochs().await;
     }
     match decision {
@@ -185,7 +197,8 @@ async fn report_invalid(
     report::status(context, resource, status).await
 }
 
-/// Passes on the `result` of reading the cluster. After a lasting error, the conditions no longer have any evidence.
+/// Passes on the `result` of reading the cluster. A forbidden Secret or a lasting error is also written to the status,
+/// because the conditions then no longer have any evidence.
 async fn report_unobserved<T>(
     context: &Context,
     target: &Target,
@@ -198,7 +211,8 @@ async fn report_unobserved<T>(
         Err(error) if failures >= FAILURES_TOLERATED && !error.is_conflict() => Invalid::Unobserved(explain(error)),
         Ok(_) | Err(_) => return result,
     };
-    report_invalid(context, target, resource, &invalid).await.and(result)
+    report_invalid(context, target, resource, &invalid).await?;
+    result
 }
 
 /// Finds what blocks the service's pods and claims, or the wait in `decision`.
@@ -210,14 +224,24 @@ async fn find_obstacles(
     state: &mut ServiceState,
     now: Instant,
 ) -> Obstacles {
-    let missing_for = state.record_missing(obstacles::missing_pod(service, observed).is_some(), now);
+    let is_pod_missing = obstacles::missing_pod(service, observed).is_some();
+    let missing_for = state.record_missing(is_pod_missing, now);
+
     // The obstacles of the old objects may not apply to the new ones.
-    if service.is_stopped() || matches!(decision, Decision::Act(Action::Apply(_) | Action::DeleteStatefulSet { .. })) {
+    let changes_objects = matches!(decision, Decision::Act(Action::Apply(_) | Action::DeleteStatefulSet { .. }));
+    if service.is_stopped() || changes_objects {
         return Obstacles::default();
     }
+
     let mut found = obstacles::find(context, service, observed, missing_for).await;
-    if let (Decision::Wait(wait), []) = (decision, &found.problems[..]) {
-        found.problems.extend(obstacles::stalled(service, wait, state.waited(wait.reason(), now)));
+    // A long wait is a problem of its own only if nothing explains it.
+    if found.problems.is_empty()
+        && let Decision::Wait(wait) = decision
+    {
+        let waited = state.waited(wait.reason(), now);
+        if let Some(problem) = obstacles::stalled(service, wait, waited) {
+            found.problems.push(problem);
+        }
     }
     found
 }
@@ -226,8 +250,8 @@ async fn find_obstacles(
 /// the limit has been reached since phase 4.
 fn admit(context: &Context, uid: &str, service: &Service, observed: &Observed, decision: &Decision) -> bool {
     let mut rollouts = context.rollouts();
-    if matches!(decision, Decision::Act(action) if action.is_rollout_step()) && !rollouts.try_admit(uid, Instant::now())
-    {
+    let is_rollout_step = matches!(decision, Decision::Act(action) if action.is_rollout_step());
+    if is_rollout_step && !rollouts.try_admit(uid, Instant::now()) {
         return false;
     }
     // A service that only waits for something else, such as growing volumes, must not hold up other rollouts.
