@@ -36,8 +36,13 @@ pub fn typed<T: DeserializeOwned>(literal: Value) -> T {
     serde_json::from_value(literal).expect("the literal fits the type")
 }
 
-/// A pod with one container, and the trust bundle with which it would call the replicas.
-pub struct CommandPod(pub PodSpec, Option<TrustBundle>);
+/// A pod with one container.
+pub struct CommandPod {
+    /// The pod as far as it has been built.
+    pub spec: PodSpec,
+    /// The trust bundle with which it would call the replicas.
+    trust_bundle: Option<TrustBundle>,
+}
 
 impl CommandPod {
     /// Returns a pod that runs `lockstep` with these arguments, and has no credentials.
@@ -70,12 +75,13 @@ impl CommandPod {
             image_pull_secrets: replica.image_pull_secrets,
             ..Default::default()
         };
-        CommandPod(spec, service.status.tls.as_ref().and_then(|tls| tls.trust_bundle.clone()))
+        let trust_bundle = service.status.tls.as_ref().and_then(|tls| tls.trust_bundle.clone());
+        CommandPod { spec, trust_bundle }
     }
 
     /// Keeps the limits of a replica, but lowers the requests to those of a command that holds no state.
     pub fn reserve_little(&mut self) {
-        let Some(resources) = &mut self.0.containers[0].resources else { return };
+        let Some(resources) = &mut self.spec.containers[0].resources else { return };
         for (name, small) in [("cpu", "50m"), ("memory", "128Mi")] {
             // Kubernetes takes the limit for an absent request.
             let reserved = resources.requests.iter().chain(&resources.limits).find_map(|amounts| amounts.get(name));
@@ -96,8 +102,9 @@ impl CommandPod {
 
     /// Gives the pod the certificate in `secret`.
     pub fn add_certificate(&mut self, secret: &str) {
-        let (directory, mode) = ("/etc/lockstep/tls", Some(self.secret_mode()));
-        self.mount("tls", directory, true, certificate_source(secret, self.1.as_ref(), mode));
+        let directory = "/etc/lockstep/tls";
+        let mode = Some(self.secret_mode());
+        self.mount("tls", directory, true, certificate_source(secret, self.trust_bundle.as_ref(), mode));
         self.add_option("tls", directory);
     }
 
@@ -109,7 +116,8 @@ impl CommandPod {
 
     /// Mounts a Secret and returns its directory.
     pub fn add_secret(&mut self, name: &str, secret: &str) -> String {
-        let (directory, mode) = (format!("/etc/lockstep/{name}"), self.secret_mode());
+        let directory = format!("/etc/lockstep/{name}");
+        let mode = self.secret_mode();
         self.mount(name, &directory, true, json!({"secret": {"secretName": secret, "defaultMode": mode}}));
         directory
     }
@@ -117,22 +125,26 @@ impl CommandPod {
     /// Returns the permissions for the files of a Secret.
     pub fn secret_mode(&self) -> i32 {
         // The files belong to root and to fsGroup. Without that group, the process counts as "others".
-        let has_group = self.0.security_context.as_ref().is_some_and(|context| context.fs_group.is_some());
+        let has_group = self.spec.security_context.as_ref().is_some_and(|context| context.fs_group.is_some());
         if has_group { 0o440 } else { 0o444 }
     }
 
     /// Adds `--name=value` to the command.
     pub fn add_option(&mut self, name: &str, value: &str) {
-        self.0.containers[0].args.get_or_insert_default().push(format!("--{name}={value}"));
+        self.spec.containers[0].args.get_or_insert_default().push(format!("--{name}={value}"));
     }
 
     /// Adds the volume `name`, and mounts it at `path`.
     pub fn mount(&mut self, name: &str, path: &str, read_only: bool, mut source: Value) {
         source["name"] = name.into();
-        self.0.volumes.get_or_insert_default().push(typed(source));
-        let (name, mount_path) = (name.to_owned(), path.to_owned());
-        let mount = VolumeMount { name, mount_path, read_only: Some(read_only), ..Default::default() };
-        self.0.containers[0].volume_mounts.get_or_insert_default().push(mount);
+        self.spec.volumes.get_or_insert_default().push(typed(source));
+        let mount = VolumeMount {
+            name: name.to_owned(),
+            mount_path: path.to_owned(),
+            read_only: Some(read_only),
+            ..Default::default()
+        };
+        self.spec.containers[0].volume_mounts.get_or_insert_default().push(mount);
     }
 
     /// Returns the template, with `labels` and those of `spec.labels` and `spec.pod`.
@@ -141,6 +153,6 @@ impl CommandPod {
         all_labels.extend(labels);
         let annotations = service.pod.annotations.clone();
         let metadata = ObjectMeta { labels: Some(all_labels), annotations, ..Default::default() };
-        PodTemplateSpec { metadata: Some(metadata), spec: Some(self.0) }
+        PodTemplateSpec { metadata: Some(metadata), spec: Some(self.spec) }
     }
 }

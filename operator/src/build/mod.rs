@@ -61,7 +61,9 @@ pub fn build(service: &Service, sizing: Sizing, existing: Option<&StatefulSet>, 
     let template = existing.and_then(ClaimTemplate::read).unwrap_or_else(|| ClaimTemplate::new(service));
     let set = await_restore(set::stateful_set(service, sizing.pods, template), service, existing);
     let mut set = zones::spread(set, service, existing);
-    if let Some((tls, pod)) = tls.zip(set.spec.as_mut().and_then(|spec| spec.template.spec.as_mut())) {
+    if let Some(tls) = tls
+        && let Some(pod) = set.spec.as_mut().and_then(|spec| spec.template.spec.as_mut())
+    {
         tls.add_to(pod, service);
     }
     vec![

@@ -39,31 +39,32 @@ pub fn clients(service: &Service) -> KubernetesService {
     let mut metadata = meta(service, service.name.clone());
     metadata.labels.get_or_insert_default().extend(settings.labels.unwrap_or_default());
     metadata.annotations = settings.annotations;
-    for (record, map) in
-        [(APPLIED_LABELS, &service.network.labels), (APPLIED_ANNOTATIONS, &service.network.annotations)]
-    {
+    // The adoption of a restored Service needs to know which keys came from the resource.
+    let records = [(APPLIED_LABELS, &service.network.labels), (APPLIED_ANNOTATIONS, &service.network.annotations)];
+    for (record, map) in records {
         let keys: Vec<&str> = map.iter().flatten().map(|(key, _)| key.as_str()).collect();
         if !keys.is_empty() {
             metadata.annotations.get_or_insert_default().insert(record.to_owned(), keys.join(","));
         }
     }
+
     // A proxy that expects plaintext HTTP/2 would break the clients' TLS.
     let protocol = if service.tls.is_explicit { "tcp" } else { "kubernetes.io/h2c" };
-    let port = port("client", CLIENT_PORT, settings.app_protocol.as_deref().unwrap_or(protocol));
+    let client_port = port("client", CLIENT_PORT, settings.app_protocol.as_deref().unwrap_or(protocol));
+    let mut ports = vec![ServicePort { node_port: settings.node_port, ..client_port.clone() }];
     let type_ = settings.type_.unwrap_or_else(|| "ClusterIP".to_owned());
     // Other types would open the port on the nodes or the load balancer, where a firewall rule or an annotation for
     // TLS may cover only the first port. An upgrade of the operator must not do that.
-    let etcd_port = (service.machine == Genesis::ETCD && type_ == "ClusterIP").then(|| ServicePort {
-        name: Some("etcd-client".to_owned()),
-        port: ETCD_PORT,
-        ..port.clone()
-    });
+    if service.machine == Genesis::ETCD && type_ == "ClusterIP" {
+        ports.push(ServicePort { name: Some("etcd-client".to_owned()), port: ETCD_PORT, ..client_port });
+    }
+
     KubernetesService {
         metadata,
         spec: Some(ServiceSpec {
             type_: Some(type_),
             selector: Some(selector(&service.name)),
-            ports: Some([ServicePort { node_port: settings.node_port, ..port }].into_iter().chain(etcd_port).collect()),
+            ports: Some(ports),
             external_traffic_policy: settings.external_traffic_policy,
             load_balancer_class: settings.load_balancer_class,
             load_balancer_source_ranges: settings.load_balancer_source_ranges,

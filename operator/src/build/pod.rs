@@ -85,7 +85,9 @@ pub fn template(service: &Service) -> PodTemplateSpec {
             ..Default::default()
         }),
     };
-    if let Some(pod) = template.spec.as_mut().filter(|_| service.has_web_port()) {
+    if service.has_web_port()
+        && let Some(pod) = &mut template.spec
+    {
         web::add_to(pod, service);
     }
     template
@@ -151,6 +153,7 @@ fn container(service: &Service, resources: ResourceRequirements) -> Container {
     }
 }
 
+/// Returns the environment. A setting that the spec leaves unset adds no variable, so it does not change the template.
 fn variables(service: &Service) -> Vec<EnvVar> {
     let field = ObjectFieldSelector { field_path: "metadata.name".to_owned(), api_version: Some("v1".to_owned()) };
     let pod_name = EnvVar {
@@ -169,12 +172,16 @@ fn variables(service: &Service) -> Vec<EnvVar> {
         ("LOCKSTEP_MAX_STREAMS", text(service.client_limits.streams_per_connection)),
         ("LOCKSTEP_MAX_WATCHERS", text(service.client_limits.event_streams)),
         ("LOCKSTEP_CLIENT_MEMORY_BYTES", service.client_memory_bytes.map(|bytes| bytes.to_string())),
-        ("LOCKSTEP_SITE_ADDRESSES", service.site.as_ref().map(|it| site::advertised(service, it))),
-    ]
-    .into_iter()
-    .filter(|(_, value)| value.is_some())
-    .map(|(name, value)| EnvVar { name: name.to_owned(), value, value_from: None });
-    [pod_name].into_iter().chain(settings).collect()
+        ("LOCKSTEP_SITE_ADDRESSES", service.site.as_ref().map(|site| site::advertised(service, site))),
+    ];
+
+    let mut variables = vec![pod_name];
+    for (name, value) in settings {
+        if value.is_some() {
+            variables.push(EnvVar { name: name.to_owned(), value, value_from: None });
+        }
+    }
+    variables
 }
 
 /// Returns the variables that need certificates. A replica without them would refuse to start, and the template has
@@ -185,18 +192,20 @@ pub(super) fn tls_variables(service: &Service) -> impl Iterator<Item = (&'static
         ("LOCKSTEP_ETCD_COMMON_NAME_USERS", service.etcd.common_name_users),
     ]
     .into_iter()
-    .filter_map(|(name, value)| value?.then_some((name, "true")))
+    .filter(|(_, value)| *value == Some(true))
+    .map(|(name, _)| (name, "true"))
 }
 
 fn arguments(service: &Service) -> Vec<String> {
     // The resolver's search list appends the cluster domain, so the operator does not need to know it.
     let domain = format!("{}.{}.svc", service.peers_name(), service.namespace);
     // The headless Service resolves to all pods, so this does not change with their number.
-    let peers = [format!("{domain}:{PEER_PORT}")].into_iter().chain(service.site.iter().flat_map(site::remote_peers));
-    // The flag is omitted at its default value, so that images that predate it still start.
-    let retain = (service.retain_bytes != RETAIN_BYTES).then(|| ("--retain-bytes", service.retain_bytes.to_string()));
-    let byzantine = (service.fault_model == FaultModel::Byzantine).then(|| ("--fault-model", "byzantine".to_owned()));
-    [
+    let mut peers = vec![format!("{domain}:{PEER_PORT}")];
+    if let Some(site) = &service.site {
+        peers.extend(site::remote_peers(site));
+    }
+
+    let mut flags = vec![
         ("--data-dir", DATA.to_owned()),
         // The replica takes 0.0.0.0 to mean all IPv4 and IPv6 addresses.
         ("--client-listen", format!("0.0.0.0:{CLIENT_PORT}")),
@@ -204,22 +213,25 @@ fn arguments(service: &Service) -> Vec<String> {
         ("--metrics-listen", format!("0.0.0.0:{METRICS_PORT}")),
         ("--advertise-client", format!("$(POD_NAME).{domain}:{CLIENT_PORT}")),
         ("--advertise-peer", format!("$(POD_NAME).{domain}:{PEER_PORT}")),
-        ("--peers", Vec::from_iter(peers).join(",")),
+        ("--peers", peers.join(",")),
         ("--admin-token-file", format!("{ADMIN}/{TOKEN_KEY}")),
         ("--log-level", service.log_level.clone()),
         ("--log-format", "json".to_owned()),
-    ]
-    .into_iter()
-    .chain(retain)
-    .chain(byzantine)
-    .map(|(flag, value)| format!("{flag}={value}"))
-    .collect()
+    ];
+    // The flag is omitted at its default value, so that images that predate it still start.
+    if service.retain_bytes != RETAIN_BYTES {
+        flags.push(("--retain-bytes", service.retain_bytes.to_string()));
+    }
+    if service.fault_model == FaultModel::Byzantine {
+        flags.push(("--fault-model", "byzantine".to_owned()));
+    }
+    flags.into_iter().map(|(flag, value)| format!("{flag}={value}")).collect()
 }
 
 /// Returns the topology spread constraints. The default prefers separate nodes but does not require them, because
 /// replicas that share a node are better than replicas that do not start. [`zones`](super::zones) adds the zones.
 fn spread(service: &Service, chosen: Option<Vec<TopologySpreadConstraint>>) -> Vec<TopologySpreadConstraint> {
-    let Some(chosen) = chosen else {
+    let Some(mut chosen) = chosen else {
         return vec![TopologySpreadConstraint {
             max_skew: 1,
             topology_key: "kubernetes.io/hostname".to_owned(),
@@ -229,13 +241,10 @@ fn spread(service: &Service, chosen: Option<Vec<TopologySpreadConstraint>>) -> V
             ..Default::default()
         }];
     };
+    for constraint in &mut chosen {
+        constraint.label_selector.get_or_insert_with(|| label_selector(service));
+    }
     chosen
-        .into_iter()
-        .map(|mut constraint| {
-            constraint.label_selector.get_or_insert_with(|| label_selector(service));
-            constraint
-        })
-        .collect()
 }
 
 fn default_resources(service: &Service) -> ResourceRequirements {

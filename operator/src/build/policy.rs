@@ -24,24 +24,32 @@ pub fn network_policy(service: &Service, operator: &str) -> Option<NetworkPolicy
         namespace_selector: Some(label("kubernetes.io/metadata.name", operator)),
         ..pods(label("app.kubernetes.io/name", MANAGER))
     };
-    let clients = [operator, replicas.clone(), pods(label("lockstep.dev/backup-of", &service.name))];
-    let worker = (!service.destinations.is_empty()).then(|| pods(label(DELIVERY_OF_LABEL, &service.name)));
-    let sources = [
-        (PEER_PORT, vec![replicas]),
-        (CLIENT_PORT, clients.into_iter().chain(worker).chain(settings.clients).collect()),
-        (METRICS_PORT, settings.metrics),
-    ];
+    let backups = pods(label("lockstep.dev/backup-of", &service.name));
+    let mut clients = vec![operator, replicas.clone(), backups];
+    if !service.destinations.is_empty() {
+        clients.push(pods(label(DELIVERY_OF_LABEL, &service.name)));
+    }
+    clients.extend(settings.clients);
+
+    let mut ingress = vec![rule(PEER_PORT, vec![replicas]), rule(CLIENT_PORT, clients)];
     // A rule without sources would admit everybody.
-    let ingress = sources.into_iter().filter(|(_, from)| !from.is_empty()).map(|(port, from)| rule(port, from));
+    if !settings.metrics.is_empty() {
+        ingress.push(rule(METRICS_PORT, settings.metrics));
+    }
     // The web port checks its callers itself, so it admits all sources by default.
-    let ingress = ingress.chain(service.has_web_port().then(|| rule(web::PORT, settings.web)));
+    if service.has_web_port() {
+        ingress.push(rule(web::PORT, settings.web));
+    }
     // So do the ports of a site, which require certificates.
-    let for_sites = [CLIENT_PORT, PEER_PORT].map(|port| rule(port, settings.sites.clone()));
-    let ingress = ingress.chain(for_sites.into_iter().filter(|_| service.site.is_some()));
+    if service.site.is_some() {
+        ingress.push(rule(CLIENT_PORT, settings.sites.clone()));
+        ingress.push(rule(PEER_PORT, settings.sites));
+    }
+
     let spec = NetworkPolicySpec {
         pod_selector: Some(label_selector(service)),
         policy_types: Some(vec!["Ingress".to_owned()]),
-        ingress: Some(ingress.collect()),
+        ingress: Some(ingress),
         egress: None,
     };
     Some(*with_hash(NetworkPolicy { metadata: meta(service, service.name.clone()), spec: Some(spec) }))
@@ -51,7 +59,9 @@ fn label(key: &str, value: &str) -> LabelSelector {
     LabelSelector { match_labels: Some(BTreeMap::from([(key.to_owned(), value.to_owned())])), match_expressions: None }
 }
 
+/// Returns the rule that admits `from` to `port`. Without any sources, it admits everybody.
 fn rule(port: i32, from: Vec<NetworkPolicyPeer>) -> NetworkPolicyIngressRule {
     let port = NetworkPolicyPort { port: Some(IntOrString::Int(port)), protocol: Some("TCP".into()), end_port: None };
-    NetworkPolicyIngressRule { from: Some(from).filter(|from| !from.is_empty()), ports: Some(vec![port]) }
+    let from = if from.is_empty() { None } else { Some(from) };
+    NetworkPolicyIngressRule { from, ports: Some(vec![port]) }
 }

@@ -39,11 +39,17 @@ impl ClaimTemplate {
     pub fn new(service: &Service) -> Self {
         let storage = describe(service.storage_class.as_deref(), service.size_bytes);
         let own = [(MADE_FOR, service.owner.uid.as_str()), (STORAGE, &storage)];
-        let annotations = own.into_iter().chain(NO_PRUNING).map(|(key, value)| (key.to_owned(), value.to_owned()));
-        let annotations = annotations.chain(user_label_keys(service).map(|keys| (APPLIED_LABELS.to_owned(), keys)));
-        let labels = Some(service.labels.clone()).filter(|labels| !labels.is_empty());
-        let (size, storage_class) = (service.size.clone(), service.storage_class.clone());
-        ClaimTemplate { size, storage_class, annotations: Some(annotations.collect()), labels }
+        let mut annotations: BTreeMap<_, _> =
+            own.into_iter().chain(NO_PRUNING).map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        if let Some(keys) = user_label_keys(service) {
+            annotations.insert(APPLIED_LABELS.to_owned(), keys);
+        }
+        ClaimTemplate {
+            size: service.size.clone(),
+            storage_class: service.storage_class.clone(),
+            annotations: Some(annotations),
+            labels: if service.labels.is_empty() { None } else { Some(service.labels.clone()) },
+        }
     }
 
     /// Reads the template of an existing StatefulSet.
@@ -51,8 +57,12 @@ impl ClaimTemplate {
         let template = set.spec.as_ref()?.volume_claim_templates.as_ref()?.first()?;
         let spec = template.spec.as_ref()?;
         let size = spec.resources.as_ref()?.requests.as_ref()?.get("storage")?.0.clone();
-        let (storage_class, annotations) = (spec.storage_class_name.clone(), template.metadata.annotations.clone());
-        Some(ClaimTemplate { size, storage_class, annotations, labels: template.metadata.labels.clone() })
+        Some(ClaimTemplate {
+            size,
+            storage_class: spec.storage_class_name.clone(),
+            annotations: template.metadata.annotations.clone(),
+            labels: template.metadata.labels.clone(),
+        })
     }
 
     /// Returns the UID of the resource that the StatefulSet was created for.
@@ -63,10 +73,12 @@ impl ClaimTemplate {
     /// Returns true if the template was built for the service's current class, size and labels. The annotation is
     /// preferred, because a webhook may have changed the fields.
     pub fn was_built_for(&self, service: &Service) -> bool {
-        let fields = || Some(describe(self.storage_class.as_deref(), Amount::parse(&self.size)?));
-        let built = self.annotation(STORAGE).map(str::to_owned).or_else(fields);
-        built == Some(describe(service.storage_class.as_deref(), service.size_bytes))
-            && has_user_labels(service, self.labels.as_ref())
+        let built_for = match self.annotation(STORAGE) {
+            Some(storage) => Some(storage.to_owned()),
+            None => Amount::parse(&self.size).map(|size| describe(self.storage_class.as_deref(), size)),
+        };
+        let wanted = describe(service.storage_class.as_deref(), service.size_bytes);
+        built_for == Some(wanted) && has_user_labels(service, self.labels.as_ref())
     }
 
     fn annotation(&self, name: &str) -> Option<&str> {
@@ -74,13 +86,15 @@ impl ClaimTemplate {
     }
 }
 
+/// Returns the value of the annotation [`STORAGE`].
 fn describe(class: Option<&str>, size: Amount) -> String {
     format!("class={},size={size}", class.unwrap_or("(default)"))
 }
 
 /// Returns true if a claim or a template has this class, or asked for it before a webhook changed the field.
 pub fn has_class(claim: &PersistentVolumeClaim, class: &str) -> bool {
-    let asked = annotation(&claim.metadata, STORAGE).and_then(|it| it.strip_prefix("class=")?.split(',').next());
+    let asked =
+        annotation(&claim.metadata, STORAGE).and_then(|storage| storage.strip_prefix("class=")?.split(',').next());
     let actual = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
     asked == Some(class) || actual.unwrap_or_default() == class
 }

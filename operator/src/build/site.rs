@@ -14,6 +14,7 @@ pub const SITE_OF: &str = "lockstep.dev/site-of";
 /// Returns the peer addresses of the other sites. They are in the template, so that replicas which restart find each
 /// other without an operator.
 pub(super) fn remote_peers(site: &Site) -> impl Iterator<Item = String> {
+    // A replica's peer port follows the client port in its address.
     site.remote_addresses()
         .map(|(_, address)| host_and_port(address))
         .map(|(host, port)| format!("{host}:{}", port + 1))
@@ -22,7 +23,9 @@ pub(super) fn remote_peers(site: &Site) -> impl Iterator<Item = String> {
 /// Returns the list from which each pod takes the address that it advertises.
 pub(super) fn advertised(service: &Service, site: &Site) -> String {
     let pods = site.own_addresses().iter().enumerate();
-    Vec::from_iter(pods.map(|(ordinal, address)| format!("{}={address}", service.pod_name(ordinal)))).join(",")
+    let entries: Vec<String> =
+        pods.map(|(ordinal, address)| format!("{}={address}", service.pod_name(ordinal))).collect();
+    entries.join(",")
 }
 
 /// Builds a Service for each of the first `pods` pods. It includes a pod that is not ready, which needs its peers in

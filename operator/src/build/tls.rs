@@ -28,6 +28,7 @@ impl TlsMode {
     pub fn read(pod: &PodSpec) -> Option<Self> {
         let variables = pod.containers.iter().find(|container| container.name == REPLICA_CONTAINER)?.env.as_ref()?;
         let value = |name: &str| variables.iter().find(|variable| variable.name == name)?.value.as_deref();
+        // Without this variable, a replica uses no certificates.
         value(DIRECTORY_VARIABLE)?;
         let volume = pod.volumes.iter().flatten().find(|volume| volume.name == VOLUME)?;
         let (secret, trust_bundle) = read_source(volume)?;
@@ -41,6 +42,7 @@ impl TlsMode {
 
     /// Adds the settings to a template that has none.
     pub(super) fn add_to(&self, pod: &mut PodSpec, service: &Service) {
+        debug_assert!(TlsMode::read(pod).is_none(), "a template must get its certificates only once");
         let volumes = pod.volumes.get_or_insert_default();
         // The key needs the same permissions as the admin token.
         let default_mode = volumes.iter().find_map(|volume| volume.secret.as_ref()?.default_mode);
@@ -59,16 +61,23 @@ impl TlsMode {
         // The kubelet has no certificate. Release 0.1.0 answers probes only on the client port, so they move no sooner.
         if self.clients_required {
             let probes = [&mut container.startup_probe, &mut container.liveness_probe, &mut container.readiness_probe];
-            probes.into_iter().filter_map(|probe| probe.as_mut()?.grpc.as_mut()).for_each(|it| it.port = METRICS_PORT);
+            for probe in probes.into_iter().flatten() {
+                if let Some(grpc) = &mut probe.grpc {
+                    grpc.port = METRICS_PORT;
+                }
+            }
         }
     }
 
     fn variables(&self, service: &Service) -> impl Iterator<Item = EnvVar> {
         let mode = |is_required| if is_required { "required" } else { OPTIONAL };
-        let peers = (service.fault_model == FaultModel::Crash).then_some((PEERS_VARIABLE, mode(self.peers_required)));
-        let all = [(DIRECTORY_VARIABLE, DIRECTORY), (CLIENTS_VARIABLE, mode(self.clients_required))].into_iter();
-        let all = all.chain(peers).chain(tls_variables(service));
-        all.map(|(name, value)| EnvVar { name: name.into(), value: Some(value.into()), value_from: None })
+        let mut all = vec![(DIRECTORY_VARIABLE, DIRECTORY), (CLIENTS_VARIABLE, mode(self.clients_required))];
+        // The peers of a Byzantine service always require TLS.
+        if service.fault_model == FaultModel::Crash {
+            all.push((PEERS_VARIABLE, mode(self.peers_required)));
+        }
+        all.extend(tls_variables(service));
+        all.into_iter().map(|(name, value)| EnvVar { name: name.into(), value: Some(value.into()), value_from: None })
     }
 }
 
@@ -88,7 +97,8 @@ fn read_source(volume: &Volume) -> Option<(String, Option<TrustBundle>)> {
     let [own, trusted] = projected.sources.as_deref()? else { return None };
     let (kind, name, items) = match (&trusted.secret, &trusted.config_map) {
         (Some(secret), _) => (BundleKind::Secret, &secret.name, &secret.items),
-        (None, map) => map.as_ref().map(|map| (BundleKind::ConfigMap, &map.name, &map.items))?,
+        (None, Some(map)) => (BundleKind::ConfigMap, &map.name, &map.items),
+        (None, None) => return None,
     };
     let bundle = TrustBundle::new(kind, name, &items.as_ref()?.first()?.key);
     Some((own.secret.as_ref()?.name.clone(), Some(bundle)))
@@ -142,7 +152,7 @@ mod tests {
             let sources = json!([{"secret": {"name": "kv.lockstep-replica", "items": own}},
                                  {field: {"name": "roots", "items": [{"key": "all.pem", "path": "ca.crt"}]}}]);
             let expected = json!({"name": "tls", "projected": {"sources": sources, "defaultMode": 0o440}});
-            assert_eq!([&json!(replica)["volumes"][1], &json!(command.0)["volumes"][0]], [&expected; 2]);
+            assert_eq!([&json!(replica)["volumes"][1], &json!(command.spec)["volumes"][0]], [&expected; 2]);
         }
     }
 

@@ -26,14 +26,21 @@ pub async fn step(cluster: &Cluster<'_>, observed: &Observed) -> Option<Problem>
         }
         Ok::<(), Error>(())
     };
-    result.await.err().filter(|error| !error.is_conflict()).map(Problem::from)
+    match result.await {
+        Ok(()) => None,
+        // The observation was outdated, and the next reconcile looks again.
+        Err(error) if error.is_conflict() => None,
+        Err(error) => Some(Problem::from(error)),
+    }
 }
 
 /// The claims record which labels came from the spec, so they are patched last.
 async fn relabel(cluster: &Cluster<'_>, observed: &Observed) -> Result<(), Error> {
-    let (service, keys) = (cluster.service, user_label_keys(cluster.service));
+    let service = cluster.service;
+    let keys = user_label_keys(service);
     let id = service.recorded.as_ref().map(|genesis| genesis.service);
-    let is_own = |ordinal: &usize| observed.claims.get(ordinal).is_some_and(|it| it.service == id && !it.terminating);
+    let is_own =
+        |ordinal: &usize| observed.claims.get(ordinal).is_some_and(|claim| claim.service == id && !claim.terminating);
     let is_current = |claim: &PersistentVolumeClaim| {
         has_user_labels(service, claim.metadata.labels.as_ref())
             && annotation(&claim.metadata, APPLIED_LABELS) == keys.as_deref()
@@ -43,9 +50,11 @@ async fn relabel(cluster: &Cluster<'_>, observed: &Observed) -> Result<(), Error
     if claims.is_empty() {
         return Ok(());
     }
-    let former = claims.iter().filter_map(|claim| annotation(&claim.metadata, APPLIED_LABELS));
-    let mut labels: Map<_, _> =
-        former.flat_map(|keys| keys.split(',')).map(|it| (it.to_owned(), Value::Null)).collect();
+
+    // In a merge patch, null removes a label. Those that the spec still has get their values back.
+    let former_lists = claims.iter().filter_map(|claim| annotation(&claim.metadata, APPLIED_LABELS));
+    let former_keys = former_lists.flat_map(|keys| keys.split(','));
+    let mut labels: Map<_, _> = former_keys.map(|key| (key.to_owned(), Value::Null)).collect();
     labels.extend(service.labels.iter().map(|(key, value)| (key.clone(), json!(value))));
 
     let fixed = [service.token_name(), service.admin_key_name(), service.delivery_key_name()];
@@ -69,7 +78,8 @@ fn missing_claims(service: &Service, observed: &Observed) -> Vec<PersistentVolum
         return vec![];
     };
     let ordinals = 0..observed.size.unwrap_or(0).min(service.replicas);
-    let missing = ordinals.filter(|it| !observed.claims.contains_key(it) && !observed.pods.contains_key(it));
+    let missing =
+        ordinals.filter(|ordinal| !observed.claims.contains_key(ordinal) && !observed.pods.contains_key(ordinal));
     let labelled = |mut claim: PersistentVolumeClaim| {
         claim.labels_mut().extend(service.labels.clone());
         claim

@@ -47,7 +47,7 @@ pub struct Features {
     code: code::Driver,
     delivery: delivery::Delivery,
     backup: backup::State,
-    zones: zones::Pace,
+    zones: zones::TransferBackoff,
     /// The delay after which a site looks at the others again.
     sites_recheck: Option<Duration>,
     /// True if the code of the spec has just become active, so that its destinations are due.
@@ -102,14 +102,20 @@ impl Features {
             let web = Some(web::Progress::Unchecked);
             return Ok(Prepared { hold: tls.hold.clone(), tls, policy: None, web, labels: None });
         }
-        let policy = self.policy.step(context, service).await;
+
         let cluster = Cluster { context, service };
+        let policy = self.policy.step(context, service).await;
         let web = self.web.step(&cluster, observed).await;
         let hold = match &tls.hold {
+            // No pod could start with these certificates, so a trial pod would prove nothing about the template.
             Some(hold) if hold.prevents_restarts => Some(hold.clone()),
-            other => self.trial.step(&cluster, observed, now).await.or(other.clone()),
+            tls_hold => {
+                let trial_hold = self.trial.step(&cluster, observed, now).await;
+                trial_hold.or(tls_hold.clone())
+            }
         };
-        Ok(Prepared { tls, hold, policy, web, labels: labels::step(&cluster, observed).await })
+        let labels = labels::step(&cluster, observed).await;
+        Ok(Prepared { tls, hold, policy, web, labels })
     }
 
     /// Steps the features that work on a running service.
@@ -122,31 +128,42 @@ impl Features {
         decision: &Decision,
         now: Instant,
     ) -> Advanced {
+        let is_converged = *decision == Decision::Converged;
         let sites = sites::step(&Cluster { context, service }, observed, decision).await;
         self.sites_recheck = sites.as_ref().map(|sites| sites.recheck);
+
         // For the other features, a site that has left is a stopped service.
-        let stopped = (*decision == Decision::Wait(Wait::Left)).then(|| Service { site: None, ..service.clone() });
-        let service = stopped.as_ref().unwrap_or(service);
-        // A refusal is expected while replicas start or are upgraded.
-        let quota = quota::step(service, observed).await.filter(|_| *decision == Decision::Converged);
+        let has_left = *decision == Decision::Wait(Wait::Left);
+        let service = if has_left { &Service { site: None, ..service.clone() } } else { service };
+
+        // A refusal is expected while replicas start or are upgraded, so only a converged service reports it.
+        let quota_problem = quota::step(service, observed).await;
+        let quota = if is_converged { quota_problem } else { None };
+
         // From here on, the image and the pod settings are those that a replica has run with.
         let service = &proven::with_proven_pods(service);
+        let cluster = Cluster { context, service };
+
+        // The restore needs the declared destinations, and the delivery needs the state of the restore. The restore
+        // goes first, with what the previous reconcile has declared.
         let was_declared = self.delivery.is_declared(service);
         let restore = backup::restore::step(context, service, observed, was_declared, &mut self.backup).await;
         let is_restoring = restore.as_ref().is_some_and(|restore| restore.is_unfinished());
-        let cluster = Cluster { context, service };
         let delivery = self.delivery.step(&cluster, observed, self.tls.secrets(), is_restoring, now).await;
-        let is_declared = self.delivery.is_declared(service);
+
         // The restored state brings its own code, and a service with code is not empty.
+        let is_declared = self.delivery.is_declared(service);
         let code = if is_restoring { None } else { self.code.step(context, service, observed, is_declared, now) };
-        let recorded = service.status.code.as_ref().zip(service.code.as_ref());
-        self.has_activated = code == Some(code::Progress::Active)
-            && recorded.is_some_and(|(recorded, wanted)| recorded.sha256 != wanted.id.to_string());
+        self.has_activated = code == Some(code::Progress::Active) && status_names_other_code(service);
+
         let backups = backup::step(context, service, observed, is_restoring, &mut self.backup).await;
+
         // A change of the leader would interrupt an import or an upload.
-        let is_idle = *decision == Decision::Converged && !is_restoring && !self.code.is_busy();
+        let is_idle = is_converged && !is_restoring && !self.code.is_busy();
         let zones = zones::step(context, resource, service, observed, is_idle, &mut self.zones, now).await;
-        Advanced { quota, restore, code, delivery, backups, zones, sites, security: security::step(&cluster).await }
+
+        let security = security::step(&cluster).await;
+        Advanced { quota, restore, code, delivery, backups, zones, sites, security }
     }
 
     /// Returns the delay after which a feature needs its next step, if no watch event marks its progress.
@@ -164,6 +181,14 @@ impl Features {
         .into_iter()
         .flatten()
         .min()
+    }
+}
+
+/// Returns true if the stored status names other code than the spec does.
+fn status_names_other_code(service: &Service) -> bool {
+    match (&service.status.code, &service.code) {
+        (Some(recorded), Some(wanted)) => recorded.sha256 != wanted.id.to_string(),
+        _ => false,
     }
 }
 

@@ -50,11 +50,13 @@ impl Policy {
     async fn try_step(&mut self, context: &Context, service: &Service) -> kube::Result<Option<Problem>> {
         let wanted = build::network_policy(service, context.client.default_namespace());
         let is_unwanted = wanted.is_none();
-        self.is_absent &= is_unwanted;
-        if self.is_absent {
+        if is_unwanted && self.is_absent {
             return Ok(None);
         }
-        let (api, name) = (Api::namespaced(context.client.clone(), &service.namespace), &service.name);
+        self.is_absent = false;
+
+        let api = Api::namespaced(context.client.clone(), &service.namespace);
+        let name = &service.name;
         let found = match api.get_opt(name).await {
             // A role from release 0.1.0 does not allow creating a policy either.
             Err(kube::Error::Api(status)) if status.code == 403 && is_unwanted => None,
@@ -102,6 +104,7 @@ impl Policy {
             (Ownership::Ours | Ownership::Orphan, None) => Plan::Delete { uid: found.metadata.uid },
             (Ownership::Ours, Some(wanted)) if is_current(&wanted) => Plan::Keep,
             (Ownership::Ours | Ownership::Orphan, Some(mut wanted)) => {
+                // The version makes the write fail if someone has replaced the policy since the read.
                 wanted.metadata.resource_version = found.metadata.resource_version;
                 Plan::Write(Box::new(wanted))
             }

@@ -28,17 +28,23 @@ pub async fn step(service: &Service, observed: &Observed) -> Option<Problem> {
     if sites::settings_obstacle(service, observed).is_some() {
         return None;
     }
-    let quota = set_quota(service, observed).await;
-    quota.or(set_retention(service, observed).await)
+    let quota_problem = set_quota(service, observed).await;
+    let retention_problem = set_retention(service, observed).await;
+    quota_problem.or(retention_problem)
 }
 
 async fn set_retention(service: &Service, observed: &Observed) -> Option<Problem> {
     let (pod, usage) = reported(service.recorded.as_ref()?, observed)?;
-    let periods = usage.and_then(|usage| usage.retention).map(|it| it.periods);
+    let periods = usage.and_then(|usage| usage.retention).map(|retention| retention.periods);
+    if periods.unwrap_or_default() == service.retention {
+        return None;
+    }
     let cause = match periods {
-        _ if periods.unwrap_or_default() == service.retention => return None,
         None => "the replicas run a release before 0.1.3; upgrade spec.image or remove spec.retention".to_owned(),
-        Some(_) => Admin::new(service, observed, pod)?.set_retention(service.retention).await.err()?.to_string(),
+        Some(_) => match Admin::new(service, observed, pod)?.set_retention(service.retention).await {
+            Ok(()) => return None,
+            Err(error) => error.to_string(),
+        },
     };
     Some(Problem { reason: Reason::RetentionNotApplied, message: format!("spec.retention is not in force: {cause}") })
 }
@@ -48,18 +54,24 @@ async fn set_quota(service: &Service, observed: &Observed) -> Option<Problem> {
         Plan::Unsupported => {
             "the replicas run a release without quotas; upgrade spec.image or remove spec.quota".to_owned()
         }
-        Plan::Set(pod) => {
-            let result = Admin::new(service, observed, pod)?.set_quota(service.quota).await;
-            let (service, namespace, bytes) = (&service.name, &service.namespace, service.quota);
-            result.inspect(|()| tracing::info!(%service, %namespace, ?bytes, "set the quota")).err()?.to_string()
-        }
+        Plan::Set(pod) => match Admin::new(service, observed, pod)?.set_quota(service.quota).await {
+            Ok(()) => {
+                let Service { name, namespace, quota, .. } = service;
+                tracing::info!(service = %name, %namespace, bytes = ?quota, "set the quota");
+                return None;
+            }
+            Err(error) => error.to_string(),
+        },
     };
     Some(Problem { reason: Reason::QuotaNotApplied, message: format!("spec.quota is not in force: {cause}") })
 }
 
 fn plan(service: &Service, observed: &Observed) -> Option<Plan> {
     let (pod, usage) = reported(service.recorded.as_ref()?, observed)?;
-    (explicit_quota(usage) != service.quota).then_some(if usage.is_some() { Plan::Set(pod) } else { Plan::Unsupported })
+    if explicit_quota(usage) == service.quota {
+        return None;
+    }
+    Some(if usage.is_some() { Plan::Set(pod) } else { Plan::Unsupported })
 }
 
 /// Returns a pod that can take the call, and the usage as that pod reports it. In a Byzantine service, f+1 voters
@@ -70,10 +82,14 @@ fn reported(genesis: &Genesis, observed: &Observed) -> Option<(usize, Option<Usa
         return Some((pod, observed.details.reports.get(&pod)?.usage));
     };
     let has_quorum = observed.ready(genesis) >= observed.members(genesis).configuration.quorum();
-    let (pod, _) = observed.replicas().next().filter(|_| has_quorum)?;
+    if !has_quorum {
+        return None;
+    }
+    let (pod, _) = observed.replicas().next()?;
     Some((pod, Some(facts.usage?)))
 }
 
+/// Returns the quota in the terms of `spec.quota`, where `None` is the automatic one.
 fn explicit_quota(usage: Option<Usage>) -> Option<NonZeroU64> {
     usage.filter(|usage| !usage.quota_automatic)?.quota_bytes.and_then(NonZeroU64::new)
 }

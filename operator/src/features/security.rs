@@ -25,7 +25,8 @@ pub struct Findings {
 ///
 /// An exemption outlives a change of the spec, so that the change can be reverted.
 pub async fn step(cluster: &Cluster<'_>) -> Findings {
-    let (service, mut warnings) = (cluster.service, vec![]);
+    let service = cluster.service;
+    let mut warnings = vec![];
     let mut exempt = consent::exemptions(service);
     let is_upgraded = consent::is_upgraded(service);
     let backups = if is_upgraded || !exempt.is_empty() { cluster.backups().await.unwrap_or_default() } else { vec![] };
@@ -33,9 +34,11 @@ pub async fn step(cluster: &Cluster<'_>) -> Findings {
 
     let mut objects = consent::in_use(service);
     objects.extend(stores().filter_map(Shared::of_store));
-    let objects: BTreeMap<String, Shared<'_>> = objects.into_iter().map(|it| (it.to_string(), it)).collect();
+    let objects: BTreeMap<String, Shared<'_>> =
+        objects.into_iter().map(|object| (object.to_string(), object)).collect();
     let buckets = stores().filter_map(|store| store.s3.as_ref());
-    let buckets: BTreeMap<String, &S3Store> = buckets.map(|it| (consent::bucket_id(it), it)).collect();
+    let buckets: BTreeMap<String, &S3Store> = buckets.map(|bucket| (consent::bucket_id(bucket), bucket)).collect();
+    // The first reconcile after an upgrade exempts everything that the service already uses.
     if is_upgraded {
         exempt = objects.keys().chain(buckets.keys()).cloned().collect();
     }
@@ -43,7 +46,9 @@ pub async fn step(cluster: &Cluster<'_>) -> Findings {
     let mut kept = vec![];
     for id in exempt {
         if let Some(object) = objects.get(&id) {
-            if cluster.shared(*object).await.ok().flatten().is_some_and(|it| consent::is_given(&service.name, &it)) {
+            // A failed read keeps the exemption.
+            let found = cluster.shared(*object).await.ok().flatten();
+            if found.is_some_and(|metadata| consent::is_given(&service.name, &metadata)) {
                 continue;
             }
             warnings.push(format!(
@@ -78,14 +83,21 @@ impl Report for Findings {
     }
 }
 
+/// Warns if the client Service can be reached from outside the cluster, and clients need no certificate.
 fn exposure(service: &Service, observed: &Observed, status: &Status) -> Option<Problem> {
-    let found = observed.objects.iter().find(|(key, _)| key.is_client_service_of(&service.name));
-    let found = found.and_then(|(_, object)| if let Object::Service(it) = object { it.spec.as_ref() } else { None });
+    let found = match observed.objects.iter().find(|(key, _)| key.is_client_service_of(&service.name)) {
+        Some((_, Object::Service(found))) => found.spec.as_ref(),
+        _ => None,
+    };
+    // Both the spec and the existing Service count, because they differ until the change is applied.
     let mut types = service.network.type_.iter().chain(found.and_then(|spec| spec.type_.as_ref()));
+    let has_external_ip = found.and_then(|spec| spec.external_ips.as_ref()).is_some_and(|ips| !ips.is_empty());
     let way = match types.find(|type_| *type_ != "ClusterIP") {
         Some(type_) => format!("the type {type_}"),
-        None => found?.external_ips.as_ref()?.first().map(|_| "an external IP address".to_owned())?,
+        None if has_external_ip => "an external IP address".to_owned(),
+        None => return None,
     };
+
     let is_required = status.tls.as_ref().is_none_or(|tls| tls.clients == TlsLevel::Required);
     let gap = match service.fault_model {
         // Every request needs the signature of an authorized key.

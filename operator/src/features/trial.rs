@@ -40,25 +40,36 @@ struct Subject<'a> {
     revision: &'a str,
 }
 
+/// Returns what to try, if the only voter is ready and has an outdated template.
 fn subject<'a>(service: &Service, observed: &'a Observed) -> Option<Subject<'a>> {
-    let genesis = service.recorded.as_ref().filter(|it| observed.ready(it) == 1 && observed.all_are_ready(it))?;
+    let genesis = service.recorded.as_ref()?;
+    let has_one_ready_voter = observed.ready(genesis) == 1 && observed.all_are_ready(genesis);
+    if !has_one_ready_voter || service.is_stopped() {
+        return None;
+    }
     let ordinal = observed.outdated().into_iter().find(|ordinal| observed.is_ready(*ordinal, genesis))?;
-    (!service.is_stopped()).then_some(Subject { ordinal, revision: &observed.revision.as_ref()?.update_revision })
+    Some(Subject { ordinal, revision: &observed.revision.as_ref()?.update_revision })
 }
 
 impl Trial {
     /// Starts, examines or removes the trial pod. Returns a hold unless the replica may be replaced.
     pub async fn step(&mut self, cluster: &Cluster<'_>, observed: &Observed, now: Instant) -> Option<Hold> {
         let subject = subject(cluster.service, observed);
-        let due = subject.filter(|it| self.cleared.as_deref() != Some(it.revision));
+        let due = subject.filter(|subject| self.cleared.as_deref() != Some(subject.revision));
         if due.is_none() && self.is_absent {
             return None;
         }
         let result = self.advance(cluster, observed, due, now).await;
         let cause = result.unwrap_or_else(|error| Some(Block::Untried(Some(explain(&error)))));
-        subject.and(cause).map(|cause| Hold { cause, prevents_restarts: true })
+        // A trial pod that is left over holds nothing back if no replica is to be replaced.
+        match (subject, cause) {
+            (Some(_), Some(cause)) => Some(Hold { cause, prevents_restarts: true }),
+            _ => None,
+        }
     }
 
+    /// Starts or examines the trial that is `due`, and deletes every pod that has passed or is of no use. Returns what
+    /// the rollout must wait for.
     async fn advance(
         &mut self,
         cluster: &Cluster<'_>,
@@ -71,21 +82,28 @@ impl Trial {
         let mut pods = cluster.pods(&format!("{TRIAL_OF}={}", service.name)).await?;
         // A pod on a lost node may never finish terminating.
         let lingers = |pod: &Pod| matches!(state(pod), observed::Pod { terminating: true, overdue: true, .. });
-        pods.retain(|pod| controller(&pod.metadata).is_some_and(|it| it.uid == service.owner.uid) && !lingers(pod));
+        let is_ours = |pod: &Pod| controller(&pod.metadata).is_some_and(|owner| owner.uid == service.owner.uid);
+        pods.retain(|pod| is_ours(pod) && !lingers(pod));
         if pods.is_empty() {
             self.is_absent = due.is_none();
             return if let Some(subject) = due { self.start(cluster, observed, subject, now).await } else { Ok(None) };
         }
+
         for pod in pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
             // The kubelet does not restart a pod that it has evicted.
             let has_ended = pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Failed"));
-            match due.filter(|it| annotation(&pod.metadata, REVISION) == Some(it.revision) && !has_ended) {
-                Some(subject) if has_started(pod) => self.cleared = Some(subject.revision.to_owned()),
-                Some(_) => return Ok(Some(finding(pod))),
-                None => {}
+            if let Some(subject) = due
+                && annotation(&pod.metadata, REVISION) == Some(subject.revision)
+                && !has_ended
+            {
+                if !has_started(pod) {
+                    return Ok(Some(finding(pod)));
+                }
+                self.cleared = Some(subject.revision.to_owned());
             }
             cluster.delete::<Pod>(&pod.name_any()).await?;
         }
+        // The rollout waits until the pods are gone, even after a trial that has passed.
         Ok(Some(Block::Untried(None)))
     }
 
@@ -97,14 +115,18 @@ impl Trial {
         Subject { ordinal, revision }: Subject<'_>,
         now: Instant,
     ) -> Result<Option<Block>, Error> {
-        let (service, set) = (cluster.service, observed.stateful_set().and_then(|set| set.spec.as_ref()));
+        let service = cluster.service;
+        let set = observed.stateful_set().and_then(|set| set.spec.as_ref());
         let Some(set) = set else { return Ok(Some(Block::Untried(None))) };
-        let whole = trial::pod(service, &set.template, revision, volume_nodes(cluster, observed, ordinal).await?);
-        let mut result = cluster.create(&trial::beside(whole.clone(), observed.details.pods.get(&ordinal))).await;
+        let nodes = volume_nodes(cluster, observed, ordinal).await?;
+        let whole = trial::pod(service, &set.template, revision, nodes);
+        let reduced = trial::reduce_requests(whole.clone(), observed.details.pods.get(&ordinal));
+        let mut result = cluster.create(&reduced).await;
         // A LimitRange can demand larger requests.
         if result.as_ref().is_err_and(is_rejection) {
             result = cluster.create(&whole).await;
         }
+
         let earlier = self.rejected.take().filter(|(rejected, _)| rejected == revision);
         match result {
             Err(error) if is_rejection(&error) => {
@@ -116,11 +138,13 @@ impl Trial {
                 self.cleared = Some(revision.to_owned());
                 Ok(None)
             }
-            result => result.map(|()| Some(Block::Untried(None))),
+            Err(error) => Err(error),
+            Ok(()) => Ok(Some(Block::Untried(None))),
         }
     }
 }
 
+/// Returns true if the API server has refused the pod itself, as a quota or a policy does.
 fn is_rejection(error: &Error) -> bool {
     let Error::Kube { source, .. } = error else { return false };
     matches!(&**source, kube::Error::Api(status) if matches!(status.code, 400 | 403 | 422))
@@ -153,7 +177,8 @@ fn has_started(pod: &Pod) -> bool {
 
 /// Judges a pod that has not started. A registry may fail for a moment, and a node may be added for the pod.
 fn finding(pod: &Pod) -> Block {
-    let (name, state) = (pod.name_any(), state(pod));
+    let name = pod.name_any();
+    let state = state(pod);
     match state.stuck.map(|stuck| format!("pod {name} {stuck}")) {
         Some(finding) if state.overdue && !state.unschedulable => Block::TrialFailed(finding),
         None if state.overdue => Block::Untried(Some(format!("see kubectl describe pod {name}"))),

@@ -31,7 +31,8 @@ pub async fn check(
     now: &Time,
 ) -> Result<(), Error> {
     // The checks begin once an archiver has run, and go on while it is down.
-    if *archiver == Archiver::Absent || (status.is_none() && *archiver != Archiver::Running) {
+    let has_never_run = status.is_none() && *archiver != Archiver::Running;
+    if *archiver == Archiver::Absent || has_never_run {
         *status = None;
         return Ok(());
     }
@@ -42,8 +43,9 @@ pub async fn check(
 
 /// Returns the change to the Job, or records its result in `status`.
 pub fn plan(service: &Service, job: Option<&Found>, status: &mut Option<ArchiveStatus>, now: &Time) -> Option<Step> {
-    let last = (status.as_ref().and_then(|it| it.check_time.as_ref()), status.as_ref().and_then(problem).is_some());
-    let (began, listed) = match listing::next(service, &job_name(service), job, last, now) {
+    let check_time = status.as_ref().and_then(|status| status.check_time.as_ref());
+    let has_problem = status.as_ref().and_then(problem).is_some();
+    let (began, listed) = match listing::next(service, &job_name(service), job, (check_time, has_problem), now) {
         Next::Step(step) => return step,
         Next::Blocked(error) => {
             status.get_or_insert_default().error = Some(error);
@@ -51,6 +53,7 @@ pub fn plan(service: &Service, job: Option<&Found>, status: &mut Option<ArchiveS
         }
         Next::Record(began, listed) => (began, listed),
     };
+
     let status = status.get_or_insert_default();
     match listed {
         Ok(report) => {
@@ -62,13 +65,17 @@ pub fn plan(service: &Service, job: Option<&Found>, status: &mut Option<ArchiveS
                 }
                 Some(_) => None,
             };
-            status.archived_until = until.or(status.archived_until.take());
+            if until.is_some() {
+                status.archived_until = until;
+            }
             status.chain_from_height = report["archives"][0]["chainFromHeight"].as_i64();
             status.store_nearly_full = report["storeNearlyFull"] == true;
         }
         Err(error) => status.error = Some(error),
     }
-    status.age_seconds = status.archived_until.as_ref().map(|until| began.0.duration_since(until.0).as_secs().max(0));
+    // The age counts up to the start of the Job, so a slow Job does not make the archive look stale.
+    let age_seconds = |until: &Time| began.0.duration_since(until.0).as_secs().max(0);
+    status.age_seconds = status.archived_until.as_ref().map(age_seconds);
     status.check_time = Some(began);
     None
 }
@@ -78,15 +85,24 @@ fn archived_until(report: &Value) -> Option<Time> {
     let text = match report.get("archives") {
         Some(archives) => &archives[0]["archivedUntil"],
         // Release 0.1.1 has only ranges. One without a duration is a single backup.
-        None => &report["ranges"].as_array()?.iter().rfind(|range| range["fromTime"] != range["toTime"])?["toTime"],
+        None => {
+            let ranges = report["ranges"].as_array()?;
+            let newest = ranges.iter().rfind(|range| range["fromTime"] != range["toTime"])?;
+            &newest["toTime"]
+        }
     };
-    Timestamp::from_second(text.as_str()?.parse::<Timestamp>().ok()?.as_second()).ok().map(Time)
+    let precise: Timestamp = text.as_str()?.parse().ok()?;
+    Timestamp::from_second(precise.as_second()).ok().map(Time)
 }
 
 /// Says why the archive is stale, if it is.
 pub fn problem(status: &ArchiveStatus) -> Option<String> {
     let is_old = status.age_seconds > Some(STALE_SECONDS);
-    let cause = status.error.as_deref().or(is_old.then_some("the archiver's log has the cause"))?;
+    let cause = match &status.error {
+        Some(error) => error.as_str(),
+        None if is_old => "the archiver's log has the cause",
+        None => return None,
+    };
     Some(match &status.archived_until {
         Some(until) => format!("the archive is stale, so a restore may lose the writes since {}; {cause}", until.0),
         None => format!("the archive is stale; {cause}"),
@@ -95,8 +111,10 @@ pub fn problem(status: &ArchiveStatus) -> Option<String> {
 
 /// Says what the certified chain lacks. A gap never closes, so the spec can accept it.
 pub fn chain_problem(settings: &BackupSettings, status: &ArchiveStatus) -> Option<String> {
+    if !settings.chain {
+        return None;
+    }
     match status.chain_from_height {
-        _ if !settings.chain => None,
         None => Some("the certified chain ends before the archive; the archiver's log has the cause".to_owned()),
         Some(from) if from <= settings.chain_from_height.unwrap_or(1) => None,
         Some(from) => Some(format!(

@@ -22,21 +22,25 @@ pub fn precedes_backups(service: &Service) -> bool {
     service.backup.as_ref().is_some_and(|settings| settings.chain) && !has_backup(service)
 }
 
+/// Returns true if a backup has been verified with the present settings of the store.
 fn has_backup(service: &Service) -> bool {
-    service
-        .backup
-        .as_ref()
-        .zip(service.status.backup.as_ref())
-        .is_some_and(|(settings, it)| health::is_proven(settings, it))
+    match (&service.backup, &service.status.backup) {
+        (Some(settings), Some(summary)) => health::is_proven(settings, summary),
+        _ => false,
+    }
 }
 
 /// Returns the Deployment, if the service should have one.
 ///
 /// Unless it keeps the chain, it starts after the first backup. It would otherwise take one more that nothing verifies.
 pub fn build(service: &Service) -> Option<Deployment> {
-    let settings = service.backup.as_ref().filter(|settings| settings.archive && !service.is_stopped())?;
+    let settings = service.backup.as_ref()?;
+    if !settings.archive || service.is_stopped() {
+        return None;
+    }
     let is_available = service.status.condition(AVAILABLE).is_some_and(|condition| condition.status == "True");
-    if !(has_backup(service) || (settings.chain && is_available)) {
+    let may_start = has_backup(service) || (settings.chain && is_available);
+    if !may_start {
         return None;
     }
     let template = pod::template(service, &Task::Archive { store: &settings.store, chain: settings.chain });
@@ -49,13 +53,20 @@ pub fn build(service: &Service) -> Option<Deployment> {
 pub async fn reconcile(cluster: &Cluster<'_>, access: &Access, now: &Time) -> Result<Archiver, Error> {
     let service = cluster.service;
     let is_wanted = service.backup.as_ref().is_some_and(|settings| settings.archive) && !service.is_stopped();
+    // Until the first backup, the running archiver may use the former store, which this refusal does not concern.
     let is_withdrawn = access.is_refused && has_backup(service);
-    let mut desired = build(service).filter(|_| access.obstacle.is_none());
-    if is_wanted && !is_withdrawn && (desired.is_none() || !has_backup(service)) {
-        let runs = |it: &Deployment| it.status.as_ref().is_some_and(|status| status.available_replicas > Some(0));
-        if let Some(existing) = ARCHIVER.existing(cluster).await?.filter(|it| desired.is_none() || runs(it))
-            && !has_lost_consent(cluster, &existing).await?
-        {
+    let mut desired = if access.obstacle.is_none() { build(service) } else { None };
+
+    let lacks_proven_successor = desired.is_none() || !has_backup(service);
+    if is_wanted
+        && !is_withdrawn
+        && lacks_proven_successor
+        && let Some(existing) = ARCHIVER.existing(cluster).await?
+    {
+        // An archiver that does not run gives way to any successor, proven or not.
+        let is_running = existing.status.as_ref().is_some_and(|status| status.available_replicas > Some(0));
+        let is_worth_keeping = is_running || desired.is_none();
+        if is_worth_keeping && !has_lost_consent(cluster, &existing).await? {
             desired = Some(existing);
         }
     }
@@ -64,9 +75,8 @@ pub async fn reconcile(cluster: &Cluster<'_>, access: &Access, now: &Time) -> Re
 
 /// Returns true if the claim or the Secret of an archiver's store, which the spec may no longer name, refuses it.
 async fn has_lost_consent(cluster: &Cluster<'_>, archiver: &Deployment) -> Result<bool, Error> {
-    let Some(object) = archiver.spec.as_ref().and_then(|spec| pod::shared(spec.template.spec.as_ref()?)) else {
-        return Ok(false);
-    };
-    let refuses = |found| !consent::is_given(&cluster.service.name, &found) && !object.is_exempt(cluster.service);
-    Ok(cluster.shared(object).await?.is_some_and(refuses))
+    let pod_spec = archiver.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
+    let Some(object) = pod_spec.and_then(pod::shared) else { return Ok(false) };
+    let Some(found) = cluster.shared(object).await? else { return Ok(false) };
+    Ok(!consent::is_given(&cluster.service.name, &found) && !object.is_exempt(cluster.service))
 }

@@ -14,16 +14,24 @@ use crate::model::validate::Service;
 
 /// Returns the resource of such a backup, if one is due. `backups` have all ended, and are sorted by age.
 pub fn due(service: &Service, backups: &[Backup], now: &Time) -> Option<Backup> {
+    // Only a service with a valid schedule gets such a backup.
     let settings = service.backup.as_ref()?;
     Schedule::parse(settings.schedule.as_ref()?, now).ok()?;
+
+    // The name has seconds, so it differs from that of every time in the schedule.
     let next = schedule::resource(service, &now.0.strftime("%Y%m%d-%H%M%S").to_string())?;
     let last = backups.iter().rfind(|backup| schedule::is_scheduled(service, backup));
-    let was_tried = last.is_some_and(|last| annotation(&last.metadata, HASH) == annotation(&next.metadata, HASH));
-    let has_missed =
-        last.and_then(|last| last.status.as_ref()).is_some_and(|it| !it.verified || !plan::is_in(it, &settings.store));
+    let last_status = last.and_then(|last| last.status.as_ref());
+    let last_has_missed = last_status.is_some_and(|status| !status.verified || !plan::is_in(status, &settings.store));
     let summary = health::summary(service, settings, backups, now);
-    let is_untried = !was_tried && (has_missed || !health::is_proven(settings, &summary));
+
+    let was_tried = last.is_some_and(|last| annotation(&last.metadata, HASH) == annotation(&next.metadata, HASH));
+    let lacks_backup = last_has_missed || !health::is_proven(settings, &summary);
+    if lacks_backup && !was_tried {
+        return Some(next);
+    }
+
     // A replacement that fails is not repeated either.
-    let is_lost = summary.check.is_some_and(|check| check.backup_lost) && !has_missed;
-    (is_untried || is_lost).then_some(next)
+    let is_lost = summary.check.is_some_and(|check| check.backup_lost);
+    if is_lost && !last_has_missed { Some(next) } else { None }
 }

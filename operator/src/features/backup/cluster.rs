@@ -21,7 +21,8 @@ impl Cluster<'_> {
     pub async fn backups(&self) -> Result<Vec<Backup>, Error> {
         let list = self.api::<DeserializeGuard<Backup>>().list(&ListParams::default()).await;
         let all = list.map_err(Error::kube("failed to list ReplicatedServiceBackups"))?.items.into_iter();
-        let is_own = |it: &Backup| it.spec.service == self.service.name && it.metadata.deletion_timestamp.is_none();
+        let is_own =
+            |backup: &Backup| backup.spec.service == self.service.name && backup.metadata.deletion_timestamp.is_none();
         let mut backups: Vec<Backup> = all.filter_map(|guard| guard.0.ok()).filter(is_own).collect();
         backups.sort_by_key(|backup| (backup.creation_timestamp(), backup.name_any()));
         Ok(backups)
@@ -30,7 +31,8 @@ impl Cluster<'_> {
     /// Returns the Job `name` with its progress.
     pub async fn job(&self, name: &str, now: &Time) -> Result<Option<Found>, Error> {
         let Some(job) = self.get::<Job>(name).await? else { return Ok(None) };
-        let pods = self.pods(&format!("batch.kubernetes.io/controller-uid={}", job.uid().unwrap_or_default())).await?;
+        let selector = format!("batch.kubernetes.io/controller-uid={}", job.uid().unwrap_or_default());
+        let pods = self.pods(&selector).await?;
         let warning = self.warning(job::held_up(&job, &pods), now).await;
         let progress = job::progress(&job, &pods, warning.as_deref(), now);
         Ok(Some(Found { age: age(&job.metadata, now), metadata: job.metadata, progress }))
@@ -56,10 +58,12 @@ impl Cluster<'_> {
 
 /// Writes the status of a backup. It fails with a conflict if the resource has changed since it was read.
 pub async fn record(context: &Context, backup: &Backup, status: BackupStatus) -> Result<(), Error> {
-    let (name, namespace) = (backup.name_any(), backup.namespace().unwrap_or_default());
-    let (phase, detail) = (status.phase, status.message.clone());
-    let mut changed =
-        Backup { status: Some(status::with_conditions(backup, status, &report::now())), ..backup.clone() };
+    let name = backup.name_any();
+    let namespace = backup.namespace().unwrap_or_default();
+    let phase = status.phase;
+    let detail = status.message.clone();
+    let status = status::with_conditions(backup, status, &report::now());
+    let mut changed = Backup { status: Some(status), ..backup.clone() };
     changed.metadata.managed_fields = None;
     context.metrics.count_write_of(lockstep_api::backup::KIND);
     let api: Api<Backup> = Api::namespaced(context.client.clone(), &namespace);

@@ -44,19 +44,27 @@ pub fn is_proven(settings: &BackupSettings, summary: &BackupSummary) -> bool {
     summary.last_backup.is_some() && summary.store.as_ref().is_none_or(|store| *store == settings.store)
 }
 
+/// Clears all that `summary` says about the contents of a store.
 fn forget(summary: &mut BackupSummary) {
-    (summary.last_backup, summary.last_backup_time, summary.store, summary.archive) = (None, None, None, None);
+    summary.last_backup = None;
+    summary.last_backup_time = None;
+    summary.store = None;
+    summary.archive = None;
     summary.check = None;
 }
 
 /// Disregards the backups that went to `store` before its claim was created.
 pub fn void_before(since: &Time, store: &Store, summary: Option<&mut BackupSummary>, backups: &mut [Backup]) {
     let is_earlier = |time: &Option<Time>| time.as_ref().is_some_and(|time| time < since);
-    summary.into_iter().filter(|summary| is_earlier(&summary.last_backup_time)).for_each(forget);
+    if let Some(summary) = summary
+        && is_earlier(&summary.last_backup_time)
+    {
+        forget(summary);
+    }
     for backup in backups.iter_mut().filter(|backup| backup.is_finished()) {
-        if let Some(status) =
-            backup.status.as_mut().filter(|it| super::plan::is_in(it, store) && is_earlier(&it.start_time))
-        {
+        let Some(status) = &mut backup.status else { continue };
+        if super::plan::is_in(status, store) && is_earlier(&status.start_time) {
+            // Without its store, the backup counts for none. Without its hash, `catch_up` tries the settings again.
             status.store = None;
             backup.annotations_mut().remove(HASH);
         }
@@ -69,25 +77,38 @@ pub fn summary(service: &Service, settings: &BackupSettings, backups: &[Backup],
     let mut summary = service.status.backup.clone().unwrap_or_default();
     if summary.store.is_none() && summary.last_backup.is_some() {
         // Release 0.1.2 recorded the store only in the backup's resource.
-        let last = backups.iter().flat_map(|it| &it.status).find(|it| it.backup_name == summary.last_backup);
-        summary.store = last.and_then(|it| it.store.clone()).or_else(|| Some(settings.store.clone()));
+        let mut statuses = backups.iter().flat_map(|backup| &backup.status);
+        let last = statuses.find(|status| status.backup_name == summary.last_backup);
+        let recorded_store = last.and_then(|status| status.store.as_ref());
+        summary.store = Some(recorded_store.unwrap_or(&settings.store).clone());
     }
     if summary.store.as_ref().is_some_and(|store| !store.is_same_place(&settings.store)) {
         forget(&mut summary);
     }
+
+    // A time in the schedule counts as served once its resource exists.
     if let Some((due, time)) = schedule::due(service, now)
         && backups.iter().any(|backup| backup.name_any() == due.name_any())
     {
         summary.last_schedule_time = Some(time);
     }
-    let verified: Vec<_> =
-        own(service, settings, backups).into_iter().map(|it| it.1).filter(|it| it.verified).collect();
-    if let Some(newest) = verified.first().filter(|newest| newest.start_time >= summary.last_backup_time) {
+
+    let statuses = own(service, settings, backups).into_iter().map(|(_, status)| status);
+    let verified: Vec<_> = statuses.filter(|status| status.verified).collect();
+    if let Some(newest) = verified.first()
+        && newest.start_time >= summary.last_backup_time
+    {
         // A verification is newer evidence than any check before it.
-        summary.check.take_if(|_| summary.last_backup != newest.backup_name);
-        (summary.last_backup, summary.last_backup_time) = (newest.backup_name.clone(), newest.start_time.clone());
-        summary.store = summary.store.or_else(|| newest.store.clone());
+        if summary.last_backup != newest.backup_name {
+            summary.check = None;
+        }
+        summary.last_backup = newest.backup_name.clone();
+        summary.last_backup_time = newest.start_time.clone();
+        if summary.store.is_none() {
+            summary.store = newest.store.clone();
+        }
     }
+    // The place is the same by now, but only a backup with the same settings shows that they work.
     if verified.iter().any(|status| status.store.as_ref() == Some(&settings.store)) {
         summary.store = Some(settings.store.clone());
     }
@@ -107,6 +128,8 @@ pub fn assess(
         Ok(schedule) => schedule,
         Err(message) => return Health { reason: Reason::InvalidSchedule, message },
     };
+
+    // First come the problems of the running backups, and of the newest one that has ended.
     let own = own(service, settings, backups);
     // A failure with other credentials says nothing about these.
     let attempts = own.iter().filter(|(_, status)| status.store.as_ref() == Some(&settings.store));
@@ -114,16 +137,22 @@ pub fn assess(
     if let Some(problem) = running.iter().chain(finished.first()).find_map(|(name, status)| problem(name, status)) {
         return problem;
     }
-    let last = summary.last_backup.as_ref().zip(summary.last_backup_time.as_ref());
-    let Some((name, time)) = last.filter(|_| is_proven(settings, summary)) else {
-        let message = "no backup has been verified yet with the present settings of spec.backup.store".to_owned();
-        return Health { reason: Reason::NoBackup, message };
+
+    let (name, time) = match (&summary.last_backup, &summary.last_backup_time) {
+        (Some(name), Some(time)) if is_proven(settings, summary) => (name, time),
+        _ => {
+            let message = "no backup has been verified yet with the present settings of spec.backup.store".to_owned();
+            return Health { reason: Reason::NoBackup, message };
+        }
     };
+
+    // There is a verified backup. The first of the remaining problems that applies is reported.
     let newest = format!("the newest verified backup is {name}, from {}", time.0);
     let is_late = |due: &Time| Duration::try_from(now.0.duration_since(due.0)).is_ok_and(|late| late > OVERDUE_AFTER);
-    let overdue = schedule.and_then(|schedule| schedule.next(time)).filter(|due| running.is_empty() && is_late(due));
+    let next_due = schedule.and_then(|schedule| schedule.next(time));
+    let overdue = next_due.filter(|due| running.is_empty() && is_late(due));
     let completed = own.iter().find(|(_, status)| status.phase == Phase::Completed);
-    let replayed = completed.filter(|_| settings.archive);
+    let replayed = if settings.archive { completed } else { None };
     // The check of an archive is at most minutes old.
     let is_nearly_full = match &summary.archive {
         Some(archive) => archive.store_nearly_full,
@@ -141,16 +170,22 @@ pub fn assess(
         (Reason::StoreNearlyFull, is_nearly_full.then(|| format!("the store's volume is nearly full; {newest}"))),
         (Reason::WaitingForArchive, is_unchecked.then(|| format!("the archive has not been checked yet; {newest}"))),
     ];
-    let first = problems.into_iter().find_map(|(reason, message)| Some(Health { reason, message: message? }));
-    first.unwrap_or(Health { reason: Reason::BackupVerified, message: newest })
+    for (reason, message) in problems {
+        if let Some(message) = message {
+            return Health { reason, message };
+        }
+    }
+    Health { reason: Reason::BackupVerified, message: newest }
 }
 
 fn replay_problem(name: &str, status: &BackupStatus) -> Option<String> {
     let replay = status.replay.as_ref()?;
-    let (from, error) = (replay.from_backup.as_ref()?, replay.error.as_ref()?);
+    let from = replay.from_backup.as_ref()?;
+    let error = replay.error.as_ref()?;
     Some(format!("the archive does not lead from backup {from} to {name}: {error}"))
 }
 
+/// Returns the problem of a backup, if its status has a message. The phase tells which step the message is about.
 fn problem(name: &str, status: &BackupStatus) -> Option<Health> {
     let reason = match status.phase {
         Phase::Completed => Reason::PruneFailed,

@@ -102,21 +102,27 @@ pub fn progress(job: &Job, pods: &[Pod], warning: Option<&str>, now: &Time) -> P
             Err(_) => Progress::Unreported,
         };
     }
+
+    // No pod has succeeded, so a Job that has ended gives no result, even if it is complete.
     let error = pods.iter().rev().find_map(last_error);
     let conditions = job.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let mut holding = conditions.filter(|condition| condition.status == "True");
-    if let Some(end) = holding.find(|condition| ["Failed", "Complete"].contains(&condition.type_.as_str())) {
+    let end = holding.find(|condition| matches!(condition.type_.as_str(), "Failed" | "Complete"));
+    if let Some(end) = end {
         return Progress::Failed(match (end.reason.as_deref(), error) {
             (Some("DeadlineExceeded"), _) => format!("the Job did not end within {} hours", DEADLINE.as_secs() / 3600),
             (_, Some(error)) => error,
             (_, None) => "the Job has ended, but its pod is gone, so its result is unknown".to_owned(),
         });
     }
+
     let waited = held_up(job, pods).map_or(Duration::ZERO, |object| age(object, now));
-    let warned = || quoted(warning.unwrap_or("no reason is known; see kubectl describe"));
     // An evicted pod is gone for a while before the next is created, so a missing pod counts only with a warning.
     let is_late = waited >= START_GRACE && (warning.is_some() || !pods.is_empty());
-    let cause = pods.last().and_then(start_problem).or_else(|| is_late.then(warned));
+    let mut cause = pods.last().and_then(start_problem);
+    if cause.is_none() && is_late {
+        cause = Some(quoted(warning.unwrap_or("no reason is known; see kubectl describe")));
+    }
     match (cause, error) {
         (Some(cause), _) => Progress::Stuck { cause: format!("the pod does not start: {cause}"), waited },
         (None, Some(error)) => Progress::Retrying(error),

@@ -39,24 +39,29 @@ pub fn next<'a>(
     (checked, is_bad): (Option<&Time>, bool),
     now: &Time,
 ) -> Next<'a> {
-    let Some((settings, genesis)) = service.backup.as_ref().zip(service.recorded.as_ref()) else {
+    let (Some(settings), Some(genesis)) = (&service.backup, &service.recorded) else {
         return Next::Step(None);
     };
     let task = Task::List { store: &settings.store, service: &genesis.service.to_string() };
     let desired = || job::build(service, name.to_owned(), service.owner.clone(), &task, Some(LEFT_JOB_SECONDS));
+
     let Some(job) = job else {
         let interval = if is_bad { RECHECK_INTERVAL } else { CHECK_INTERVAL };
         let is_due = checked.is_none_or(|checked| now.0.duration_since(checked.0).unsigned_abs() >= interval);
         return Next::Step(is_due.then(|| Step::Start(Box::new(desired()))));
     };
-    if controller(&job.metadata).is_none_or(|owner| owner.uid != service.owner.uid) {
+    let is_ours = controller(&job.metadata).is_some_and(|owner| owner.uid == service.owner.uid);
+    if !is_ours {
         return Next::Blocked(format!("Job {name} belongs to something else; delete it if nothing needs it"));
     }
     let Some(began) = job.metadata.creation_timestamp.clone() else { return Next::Step(None) };
+    let is_recorded = checked >= Some(&began);
     // A Job with other settings says nothing about the store of the spec.
-    if checked >= Some(&began) || annotation(&job.metadata, HASH) != annotation(&desired().metadata, HASH) {
+    let has_other_settings = || annotation(&job.metadata, HASH) != annotation(&desired().metadata, HASH);
+    if is_recorded || has_other_settings() {
         return Next::Step(Some(Step::DeleteJob(name.to_owned())));
     }
+
     let listed = match &job.progress {
         Progress::Succeeded(report) => Ok(report),
         Progress::Failed(cause) => Err(cause.as_str()),

@@ -75,11 +75,13 @@ impl Report {
     /// Updates the service's metrics. Only a service with a schedule has a health, because an alert rests on it.
     pub fn export(&self, metrics: &Metrics, service: &Service) {
         let is_scheduled = service.backup.as_ref().is_some_and(|settings| settings.schedule.is_some());
-        let is_good = self.health.as_ref().filter(|_| is_scheduled).map(Health::is_good);
-        let time = self.summary.as_ref().and_then(|summary| summary.last_backup_time.as_ref());
-        let archived = self.summary.as_ref().and_then(|summary| summary.archive.as_ref()?.archived_until.as_ref());
-        let [time, archived] = [time, archived].map(|time| time.map(|time| time.0.as_second()));
-        metrics.set_backups(&service.namespace, &service.name, is_good, time, archived);
+        let is_good = if is_scheduled { self.health.as_ref().map(Health::is_good) } else { None };
+
+        let summary = self.summary.as_ref();
+        let backup_time = summary.and_then(|summary| summary.last_backup_time.as_ref());
+        let archived_until = summary.and_then(|summary| summary.archive.as_ref()?.archived_until.as_ref());
+        let seconds = |time: Option<&Time>| time.map(|time| time.0.as_second());
+        metrics.set_backups(&service.namespace, &service.name, is_good, seconds(backup_time), seconds(archived_until));
     }
 }
 
@@ -101,12 +103,18 @@ pub async fn step(
     run(&Cluster { context, service }, is_available, &report::now(), state).await
 }
 
+/// Updates the summary, and then steps the archiver, the backups and the checks of the store. An error ends the steps
+/// and becomes the health, but the summary is reported all the same.
 async fn run(cluster: &Cluster<'_>, is_available: bool, now: &Time, state: &mut State) -> Report {
-    let (mut backups, mut service) = (cluster.backups().await, cluster.service.clone());
+    // The errors of these reads count only after the summary is known.
+    let mut backups = cluster.backups().await;
     let access = match &cluster.service.backup {
         Some(settings) => access::examine(cluster, &settings.store).await,
         None => Ok(Access::default()),
     };
+
+    // The steps see a copy of the service whose status already has the new summary.
+    let mut service = cluster.service.clone();
     if let Some(settings) = &cluster.service.backup {
         let known = backups.as_deref_mut().unwrap_or_default();
         if let Ok(Access { since: Some(since), .. }) = &access {
@@ -116,14 +124,18 @@ async fn run(cluster: &Cluster<'_>, is_available: bool, now: &Time, state: &mut 
     }
     // The status must have a summary before there is an archiver, so that the operator remembers to remove it.
     let is_recorded = cluster.service.status.backup.is_some();
-    let (cluster, mut summary) = (&Cluster { service: &service, ..*cluster }, service.status.backup.clone());
+    let cluster = &Cluster { service: &service, ..*cluster };
+    let mut summary = service.status.backup.clone();
+
     let result = async {
         let access = access?;
+        // An error of the archiver must not stop the backups, so it counts only after them.
         let archiver =
             if is_recorded { archiver::reconcile(cluster, &access, now).await } else { Ok(Archiver::Absent) };
         if service.backup.is_none() && archiver.is_ok() {
             summary = None;
         }
+
         // The snapshot of the first backup would let the replicas drop blocks that the chain does not have yet.
         let awaits_chain =
             archiver::precedes_backups(&service) && matches!(archiver, Ok(Archiver::Absent | Archiver::Starting));
@@ -142,9 +154,13 @@ async fn run(cluster: &Cluster<'_>, is_available: bool, now: &Time, state: &mut 
         }
         Ok(Some(health::assess(&service, settings, summary, &backups, archiver.problem(), now)))
     };
-    let health = result.await.unwrap_or_else(|error: Error| {
-        service.backup.is_some().then(|| Health { reason: Reason::BackupsUnavailable, message: explain(&error) })
-    });
+    let health = match result.await {
+        Ok(health) => health,
+        Err(error) if service.backup.is_some() => {
+            Some(Health { reason: Reason::BackupsUnavailable, message: explain(&error) })
+        }
+        Err(_) => None,
+    };
     Report { summary, health }
 }
 
@@ -157,29 +173,37 @@ async fn advance(
     now: &Time,
     state: &mut State,
 ) -> Result<(), Error> {
-    let (service, current) = (cluster.service, plan::current(backups));
+    let service = cluster.service;
+    let current = plan::current(backups);
     let result = async {
-        let (job, obstacle) = match current.map(|backup| (backup, plan::job_name(backup))) {
-            Some((_, Some(name))) => (cluster.job(&name, now).await?, None),
-            Some((pending, None)) => (None, access::obstacle(cluster, pending, access).await?),
+        // Only a backup that has not started yet needs to be allowed to use its store.
+        let (job, obstacle) = match current {
+            Some(backup) => match plan::job_name(backup) {
+                Some(name) => (cluster.job(&name, now).await?, None),
+                None => (None, access::obstacle(cluster, backup, access).await?),
+            },
             None => (None, access.obstacle.clone()),
         };
-        let steps = match obstacle {
-            Some(obstacle) => Vec::from_iter(current.and_then(|backup| plan::hold(backup, obstacle.message, now))),
-            None => plan::plan(service, backups, job.as_ref().map(|job| &job.progress), is_available, now),
+        let steps = match (obstacle, current) {
+            (Some(obstacle), Some(backup)) => Vec::from_iter(plan::hold(backup, obstacle.message, now)),
+            (Some(_), None) => Vec::new(),
+            (None, _) => plan::plan(service, backups, job.as_ref().map(|job| &job.progress), is_available, now),
         };
         state.recheck = if steps.is_empty() { job.map(|job| job.recheck()) } else { Some(AFTER_STEP) };
         cluster.carry_out(backups, steps).await
     };
     match result.await {
-        Err(error) if !error.is_conflict() => {
+        Ok(()) => Ok(()),
+        // The steps were planned from outdated objects, and the next reconcile plans again.
+        Err(error) if error.is_conflict() => Ok(()),
+        Err(error) => {
             state.recheck = None;
             // A manual backup of a service without `spec.backup` has no other place for the error.
             let started = current.filter(|backup| backup.phase() != Phase::Pending);
             let note: Option<Step> = started.and_then(|backup| plan::note(backup, Some(explain(&error))));
-            cluster.carry_out(backups, note.into_iter().collect()).await.and(Err(error))
+            cluster.carry_out(backups, note.into_iter().collect()).await?;
+            Err(error)
         }
-        Ok(()) | Err(_) => Ok(()),
     }
 }
 

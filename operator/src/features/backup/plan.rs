@@ -5,6 +5,21 @@
 //!
 //! With an archive, Verifying has a second Job, which replays the blocks since the previous backup. Its failure does
 //! not fail the new backup, which is then needed all the more.
+//!
+//! For example, a scheduled backup of a service with an archive takes these steps, one row in each reconcile:
+//!
+//! ```text
+//! Phase      Job of the phase   Steps
+//! Pending    -                  Record(Running)
+//! Running    none               Start(create)
+//! Running    succeeded          Record(Verifying, digest), DeleteJob(create)
+//! Verifying  none               Start(verify)
+//! Verifying  succeeded          Record(verified), DeleteJob(verify)
+//! Verifying  none               Start(replay)
+//! Verifying  succeeded          Record(Pruning), DeleteJob(replay)
+//! Pruning    none               Start(prune)
+//! Pruning    succeeded          Delete(each removed backup), Record(Completed), DeleteJob(prune)
+//! ```
 
 use std::time::Duration;
 
@@ -48,7 +63,9 @@ pub enum Step {
 
 /// Returns the backup that has started, or else the oldest that waits. `backups` are sorted by age.
 pub fn current(backups: &[Backup]) -> Option<&Backup> {
-    backups.iter().filter(|backup| !backup.is_finished()).min_by_key(|backup| backup.phase() == Phase::Pending)
+    let unfinished = backups.iter().filter(|backup| !backup.is_finished());
+    // `false` sorts first, and the first of equal keys wins.
+    unfinished.min_by_key(|backup| backup.phase() == Phase::Pending)
 }
 
 /// Returns the name of the Job for the backup's phase. It fits in a label.
@@ -58,18 +75,21 @@ pub fn job_name(backup: &Backup) -> Option<String> {
         Phase::Verifying => match replay(backup) {
             None => "verify",
             Some(ReplayStatus { height: None, .. }) => "replay",
+            // The first replay has ended below the backup.
             Some(_) => "repeat",
         },
         Phase::Pruning => "prune",
         _ => return None,
     };
+    // With the step, the suffix and two hyphens, the name stays within the 63 characters of a label.
     let start: String = backup.name_any().replace('.', "-").chars().take(46).collect();
     Some(format!("{start}-{step}-{}", schedule::suffix(backup)))
 }
 
 /// Returns the replay, if that is the backup's current step.
 fn replay(backup: &Backup) -> Option<&ReplayStatus> {
-    backup.status.as_ref().filter(|status| status.phase == Phase::Verifying && status.verified)?.replay.as_ref()
+    let status = backup.status.as_ref()?;
+    if status.phase == Phase::Verifying && status.verified { status.replay.as_ref() } else { None }
 }
 
 /// Returns the steps, in order. `job` is the progress of the Job of the [`current`] backup, if that exists.
@@ -80,19 +100,38 @@ pub fn plan(
     is_available: bool,
     now: &Time,
 ) -> Vec<Step> {
-    let Some(backup) = current(backups) else {
-        let is_new = |due: &Backup| is_available && backups.iter().all(|backup| backup.name_any() != due.name_any());
-        let due = schedule::due(service, now).map(|(due, _)| due).filter(is_new);
-        let due = due.or_else(|| catch_up::due(service, backups, now).filter(is_new));
-        return due.map(|due| Step::Create(Box::new(due))).into_iter().chain(old_failures(service, backups)).collect();
-    };
+    let Some(backup) = current(backups) else { return plan_idle(service, backups, is_available, now) };
     let mut steps = match job_name(backup) {
         None => start(service, backup, is_available, now).into_iter().collect(),
         Some(name) => Running { service, backups, backup, job: name, now }.next(job),
     };
-    let queued =
-        backups.iter().filter(|other| other.phase() == Phase::Pending && other.name_any() != backup.name_any());
-    steps.extend(queued.filter_map(|other| note(other, Some("waiting for an earlier backup".to_owned()))));
+    if let Some(deletion) = steps.iter().position(|step| matches!(step, Step::DeleteJob(_))) {
+        debug_assert!(
+            steps[..deletion].iter().any(|step| matches!(step, Step::Record(..))),
+            "the result of a Job must be recorded before the Job is deleted"
+        );
+    }
+
+    for other in backups {
+        let is_queued = other.phase() == Phase::Pending && other.name_any() != backup.name_any();
+        if is_queued && let Some(step) = note(other, Some("waiting for an earlier backup".to_owned())) {
+            steps.push(step);
+        }
+    }
+    steps
+}
+
+/// Returns the steps while all backups have ended: creates the next one if it is due, and deletes old failures.
+fn plan_idle(service: &Service, backups: &[Backup], is_available: bool, now: &Time) -> Vec<Step> {
+    let can_create = |due: &Backup| is_available && backups.iter().all(|backup| backup.name_any() != due.name_any());
+    let scheduled = schedule::due(service, now).map(|(due, _)| due).filter(can_create);
+    let due = scheduled.or_else(|| catch_up::due(service, backups, now).filter(can_create));
+
+    let mut steps = Vec::new();
+    if let Some(due) = due {
+        steps.push(Step::Create(Box::new(due)));
+    }
+    steps.extend(old_failures(service, backups));
     steps
 }
 
@@ -107,9 +146,13 @@ pub fn hold(backup: &Backup, cause: String, now: &Time) -> Option<Step> {
 /// Returns the step that sets the backup's message, unless it has that message.
 pub fn note(backup: &Backup, message: Option<String>) -> Option<Step> {
     let is_known = backup.status.as_ref().is_some_and(|status| status.message == message);
-    (!is_known).then(|| record(backup, |status| status.message = message))
+    if is_known {
+        return None;
+    }
+    Some(record(backup, |status| status.message = message))
 }
 
+/// Returns the step that writes the backup's status after `change`. The message is cleared unless `change` sets one.
 fn record(backup: &Backup, change: impl FnOnce(&mut BackupStatus)) -> Step {
     let mut status = backup.status.clone().unwrap_or_default();
     status.message = None;
@@ -120,7 +163,8 @@ fn record(backup: &Backup, change: impl FnOnce(&mut BackupStatus)) -> Step {
 /// Ends a backup. It has completed if it is verified, even if pruning then fails.
 fn finish(status: &mut BackupStatus, message: Option<String>, now: &Time) {
     status.phase = if status.verified { Phase::Completed } else { Phase::Failed };
-    (status.message, status.completion_time) = (message, Some(now.clone()));
+    status.message = message;
+    status.completion_time = Some(now.clone());
 }
 
 /// Starts a pending backup. Its store is recorded, so that a change of the spec cannot separate its Jobs.
@@ -129,21 +173,26 @@ fn start(service: &Service, backup: &Backup, is_available: bool, now: &Time) -> 
     if let Err(errors) = backup::validate(backup) {
         return fail(errors.join("; "));
     }
-    let Some(store) = backup.spec.store.as_ref().or(service.backup.as_ref().map(|settings| &settings.store)) else {
+    let service_store = service.backup.as_ref().map(|settings| &settings.store);
+    let Some(store) = backup.spec.store.as_ref().or(service_store) else {
         return fail(
             "the backup has no store; create another with spec.store, or set the service's spec.backup".into(),
         );
     };
-    let Some(genesis) = service.recorded.as_ref().filter(|_| is_available) else {
+    let genesis = if is_available { service.recorded.as_ref() } else { None };
+    let Some(genesis) = genesis else {
         return note(backup, Some("waiting until the service is available".to_owned()));
     };
     Some(record(backup, |status| {
-        (status.phase, status.start_time, status.store) = (Phase::Running, Some(now.clone()), Some(store.clone()));
+        status.phase = Phase::Running;
+        status.start_time = Some(now.clone());
+        status.store = Some(store.clone());
         status.service_id = Some(genesis.service.to_string());
         status.backup_name = Some(schedule::stored_name(service, backup));
     }))
 }
 
+/// Returns the deletions of the scheduled backups that stored nothing, except for the newest [`FAILURES_KEPT`].
 fn old_failures(service: &Service, backups: &[Backup]) -> impl Iterator<Item = Step> {
     let failed = backups.iter().rev().filter(move |backup| is_scheduled(service, backup) && !is_stored(backup));
     failed.skip(FAILURES_KEPT).map(|backup| Step::Delete(backup.name_any()))
@@ -169,18 +218,25 @@ struct Running<'a> {
 }
 
 impl Running<'_> {
+    /// Returns the steps for the progress of the phase's Job, which is `None` if that Job does not exist.
     fn next(&self, job: Option<&Progress>) -> Vec<Step> {
-        let (backup, delete_job) = (self.backup, Step::DeleteJob(self.job.clone()));
+        let backup = self.backup;
+        let delete_job = Step::DeleteJob(self.job.clone());
         let Some(task) = self.task() else {
             // Pruning may be suspended, or the schedule may have been removed since the verification.
-            let changed = "the service was replaced while the backup was running".to_owned();
-            return vec![self.finish(Some(changed).filter(|_| backup.phase() != Phase::Pruning)), delete_job];
+            if backup.phase() == Phase::Pruning {
+                return vec![self.finish(None), delete_job];
+            }
+            let message = "the service was replaced while the backup was running".to_owned();
+            return vec![self.finish(Some(message)), delete_job];
         };
         match job {
+            // The archiver still has time to upload the blocks.
             None if replay(backup).is_some_and(|replay| replay.start_time.as_ref() > Some(self.now)) => Vec::new(),
             None => {
-                let (owner, ttl) = (backup.controller_owner_ref(&()).unwrap_or_default(), Some(FAILED_JOB_SECONDS));
-                vec![Step::Start(Box::new(job::build(self.service, self.job.clone(), owner, &task, ttl)))]
+                let owner = backup.controller_owner_ref(&()).unwrap_or_default();
+                let job = job::build(self.service, self.job.clone(), owner, &task, Some(FAILED_JOB_SECONDS));
+                vec![Step::Start(Box::new(job))]
             }
             Some(Progress::Running) => note(backup, None).into_iter().collect(),
             Some(Progress::Stuck { .. } | Progress::Retrying(_)) if self.has_former_store() => {
@@ -190,6 +246,7 @@ impl Running<'_> {
             Some(Progress::Stuck { cause, .. } | Progress::Retrying(cause)) => {
                 note(backup, Some(format!("Job {}: {cause}", self.job))).into_iter().collect()
             }
+            // A failed Job stays for its logs, until Kubernetes deletes it.
             Some(Progress::Failed(error)) => vec![self.fail(error)],
             // The next pruning deletes the resources of the backups that this one has removed.
             Some(Progress::Unreported) if backup.phase() == Phase::Pruning => vec![self.finish(None), delete_job],
@@ -200,16 +257,17 @@ impl Running<'_> {
 
     /// Returns true if the backup is unverified, and uses settings of the store that the service no longer has.
     fn has_former_store(&self) -> bool {
-        let status = self.backup.status.as_ref().filter(|status| !status.verified && self.backup.spec.store.is_none());
-        status
-            .zip(self.service.backup.as_ref())
-            .is_some_and(|(it, settings)| it.store.as_ref() != Some(&settings.store))
+        let (Some(status), Some(settings)) = (&self.backup.status, &self.service.backup) else { return false };
+        let uses_service_store = self.backup.spec.store.is_none();
+        uses_service_store && !status.verified && status.store.as_ref() != Some(&settings.store)
     }
 
     /// Returns the command of the phase, unless it no longer applies to the service.
     fn task(&self) -> Option<Task<'_>> {
         let status = self.backup.status.as_ref()?;
-        let (store, name, id) = (status.store.as_ref()?, status.backup_name.as_deref()?, status.service_id.as_deref()?);
+        let store = status.store.as_ref()?;
+        let name = status.backup_name.as_deref()?;
+        let id = status.service_id.as_deref()?;
         let is_same_service = self.service.recorded.as_ref().is_some_and(|genesis| genesis.service.to_string() == id);
         match status.phase {
             Phase::Running => is_same_service.then_some(Task::Create { store, name }),
@@ -218,13 +276,15 @@ impl Running<'_> {
                 None => Task::Verify { store, name, digest: status.digest.as_deref()? },
             }),
             _ => {
-                let settings =
-                    self.service.backup.as_ref().filter(|it| it.schedule.is_some() && it.store.is_same_place(store))?;
+                let settings = self.service.backup.as_ref()?;
+                let is_store_of_schedule = settings.schedule.is_some() && settings.store.is_same_place(store);
+                if !is_store_of_schedule || !is_same_service || retention::ambiguity(settings, self.now).is_some() {
+                    return None;
+                }
                 let stored: Vec<_> = self.siblings().map(|(_, status)| status).collect();
-                let (keep, keep_for) = (retention::keep(settings, &stored, self.now), settings.keep_for.as_deref());
-                let prefix = schedule::prefix(self.service).filter(|_| is_same_service)?;
-                let is_clear = retention::ambiguity(settings, self.now).is_none();
-                is_clear.then_some(Task::Prune { store, service: id, prefix, keep, keep_for })
+                let keep = retention::keep(settings, &stored, self.now);
+                let prefix = schedule::prefix(self.service)?;
+                Some(Task::Prune { store, service: id, prefix, keep, keep_for: settings.keep_for.as_deref() })
             }
         }
     }
@@ -240,13 +300,22 @@ impl Running<'_> {
     /// Plans the replay if the service archives to this backup's store. A backup from before the archive has no
     /// `replay`, and is not expected to lead anywhere.
     fn plan_replay(&self, own: &BackupStatus) -> Option<ReplayStatus> {
-        let store = &self.service.backup.as_ref().filter(|it| it.archive && is_in(own, &it.store))?.store;
+        let settings = self.service.backup.as_ref()?;
+        if !settings.archive || !is_in(own, &settings.store) {
+            return None;
+        }
         let statuses = self.backups.iter().filter_map(|backup| backup.status.as_ref());
-        let earlier = statuses.filter(|it| it.verified && is_in(it, store) && it.service_id == own.service_id);
+        let earlier = statuses
+            .filter(|other| other.verified && is_in(other, &settings.store) && other.service_id == own.service_id);
+        let previous = earlier.max_by_key(|other| other.height);
+
+        // Even an empty replay tells the next backup that the archive should lead on from this one.
         let mut replay = ReplayStatus::default();
-        if let Some(previous) = earlier.max_by_key(|it| it.height).filter(|previous| previous.replay.is_some()) {
-            (replay.from_backup, replay.start_time) =
-                (previous.backup_name.clone(), Some(Time(self.now.0 + REPLAY_DELAY)));
+        if let Some(previous) = previous
+            && previous.replay.is_some()
+        {
+            replay.from_backup = previous.backup_name.clone();
+            replay.start_time = Some(Time(self.now.0 + REPLAY_DELAY));
         }
         Some(replay)
     }
@@ -254,10 +323,13 @@ impl Running<'_> {
     /// Records the height that the replay has reached, or its error.
     fn conclude_replay(&self, result: Result<i64, &str>) -> Step {
         record(self.backup, |status| {
-            let (goal, replay) = (status.height.unwrap_or_default(), status.replay.get_or_insert_default());
-            let is_first = std::mem::replace(&mut replay.height, result.ok()).is_none();
+            let goal = status.height.unwrap_or_default();
+            let replay = status.replay.get_or_insert_default();
+            let is_first = replay.height.is_none();
+            replay.height = result.ok();
             match result {
                 Ok(height) if height >= goal => {}
+                // The archiver may only be late, so the phase stays and the replay is repeated once.
                 Ok(_) if is_first => {
                     replay.start_time = Some(Time(self.now.0 + REPLAY_GRACE));
                     return;
@@ -269,9 +341,12 @@ impl Running<'_> {
         })
     }
 
+    /// Moves a scheduled backup on to pruning, and completes a manual one.
     fn end_verification(&self, status: &mut BackupStatus) {
-        status.phase = Phase::Pruning;
-        if !is_scheduled(self.service, self.backup) {
+        debug_assert!(status.verified, "only a verified backup may lead to pruning");
+        if is_scheduled(self.service, self.backup) {
+            status.phase = Phase::Pruning;
+        } else {
             finish(status, None, self.now);
         }
     }
@@ -283,18 +358,23 @@ impl Running<'_> {
         let recorded = self.backup.status.as_ref().and_then(|status| status.digest.clone());
         match self.backup.phase() {
             Phase::Running if digest.is_some() => vec![record(self.backup, |status| {
-                (status.phase, status.digest, status.time) = (Phase::Verifying, digest, text("time"));
-                (status.height, status.bytes) = (report["height"].as_i64(), report["bytes"].as_i64());
+                status.phase = Phase::Verifying;
+                status.digest = digest;
+                status.time = text("time");
+                status.height = report["height"].as_i64();
+                status.bytes = report["bytes"].as_i64();
                 status.uploaded_bytes = report["uploadedBytes"].as_i64();
                 status.store_nearly_full = report["storeNearlyFull"] == true;
                 status.replay = self.plan_replay(status);
             })],
             Phase::Verifying if replay(self.backup).is_some() => {
-                vec![self.conclude_replay(report["replayedHeight"].as_i64().ok_or("the command reported no height"))]
+                let height = report["replayedHeight"].as_i64().ok_or("the command reported no height");
+                vec![self.conclude_replay(height)]
             }
             Phase::Verifying if digest == recorded => vec![record(self.backup, |status| {
                 status.verified = true;
-                if status.replay.as_ref().is_none_or(|replay| replay.from_backup.is_none()) {
+                let needs_replay = status.replay.as_ref().is_some_and(|replay| replay.from_backup.is_some());
+                if !needs_replay {
                     self.end_verification(status);
                 }
             })],
@@ -302,13 +382,17 @@ impl Running<'_> {
                 // The list may be truncated, or lack what an interrupted attempt removed. Pruning goes by age, so
                 // whatever is older than a removed backup is gone too.
                 let removed = report["removed"].as_array().map_or(&[][..], Vec::as_slice);
-                let gone = self.siblings().skip_while(|(name, _)| !removed.iter().any(|it| it == name.as_str()));
-                gone.map(|(name, _)| Step::Delete(name)).chain([self.finish(None)]).collect()
+                let is_removed = |name: &str| removed.iter().any(|listed| listed == name);
+                let gone = self.siblings().skip_while(|(name, _)| !is_removed(name));
+                let mut steps: Vec<Step> = gone.map(|(name, _)| Step::Delete(name)).collect();
+                steps.push(self.finish(None));
+                steps
             }
             _ => vec![self.fail("the command did not report the expected digest")],
         }
     }
 
+    /// Records the failure of the phase's Job. It ends the backup, unless the Job is a replay.
     fn fail(&self, error: &str) -> Step {
         let what = match self.backup.phase() {
             Phase::Running => "the backup",

@@ -40,10 +40,13 @@ pub fn template(service: &Service, task: &Task<'_>) -> PodTemplateSpec {
 
 /// Returns the claim or the Secret through which a pod of [`template`] reaches its store.
 pub fn shared(pod: &PodSpec) -> Option<Shared<'_>> {
-    let claim = pod.volumes.iter().flatten().find_map(|volume| volume.persistent_volume_claim.as_ref());
+    let mut volumes = pod.volumes.iter().flatten();
+    if let Some(claim) = volumes.find_map(|volume| volume.persistent_volume_claim.as_ref()) {
+        return Some(Shared::Claim(&claim.claim_name));
+    }
     let mut variables = pod.containers.iter().flat_map(|container| container.env.iter().flatten());
-    let keys = variables.find_map(|variable| variable.value_from.as_ref()?.secret_key_ref.as_ref());
-    claim.map(|claim| Shared::Claim(&claim.claim_name)).or(keys.map(|keys| Shared::Secret(&keys.name)))
+    let secret = variables.find_map(|variable| variable.value_from.as_ref()?.secret_key_ref.as_ref())?;
+    Some(Shared::Secret(&secret.name))
 }
 
 /// Gives the pod access to the task's store or surviving volume.
@@ -58,13 +61,13 @@ fn add_source(pod: &mut CommandPod, service: &Service, task: &Task<'_>) {
         let selector = json!({"matchLabels": {BACKUP_OF_LABEL: service.name}});
         let term = json!({"labelSelector": selector, "topologyKey": "kubernetes.io/hostname"});
         let preferred = json!([{"weight": 100, "podAffinityTerm": term}]);
-        pod.0.affinity.get_or_insert_default().pod_affinity =
+        pod.spec.affinity.get_or_insert_default().pod_affinity =
             Some(typed(json!({"preferredDuringSchedulingIgnoredDuringExecution": preferred})));
     }
     if let Some(volume) = task.surviving_volume() {
         add_claim(pod, &volume.claim_name, true);
         // With fsGroup, the kubelet or the storage driver may change the owner of the volume's files.
-        let context = pod.0.security_context.get_or_insert_default();
+        let context = pod.spec.security_context.get_or_insert_default();
         context.fs_group_change_policy = None;
         if let Some(group) = context.fs_group.take() {
             context.supplemental_groups.get_or_insert_default().push(group);
@@ -77,20 +80,22 @@ fn add_s3(pod: &mut CommandPod, s3: &S3Store) {
         Some(identity) => add_identity(pod, identity),
         None => add_keys(pod, &s3.credentials_secret),
     }
-    let authority = s3.ca_config_map.as_ref().map(|map| {
+    let mut authority = None;
+    if let Some(map) = &s3.ca_config_map {
         let source = json!({"name": map.name, "items": [{"key": map.key, "path": "ca.crt"}]});
         pod.mount("s3-ca", "/etc/lockstep/s3", true, json!({"configMap": source}));
-        "/etc/lockstep/s3/ca.crt"
-    });
+        authority = Some("/etc/lockstep/s3/ca.crt");
+    }
     let encryption = s3.encryption.as_ref();
+    let uses_bucket_key = encryption.and_then(|encryption| encryption.bucket_key);
     let settings = [
         ("AWS_ENDPOINT_URL", s3.endpoint.as_deref()),
         ("AWS_REGION", Some(s3.region.as_deref().unwrap_or("us-east-1"))),
         ("LOCKSTEP_S3_CA_FILE", authority),
         ("LOCKSTEP_S3_VIRTUAL_HOSTED", s3.virtual_hosted.then_some("true")),
-        ("LOCKSTEP_S3_ENCRYPTION", encryption.map(|it| it.algorithm.as_str())),
-        ("LOCKSTEP_S3_KMS_KEY_ID", encryption.and_then(|it| it.kms_key_id.as_deref())),
-        ("LOCKSTEP_S3_BUCKET_KEY", encryption.and_then(|it| it.bucket_key).map(|on| if on { "true" } else { "false" })),
+        ("LOCKSTEP_S3_ENCRYPTION", encryption.map(|encryption| encryption.algorithm.as_str())),
+        ("LOCKSTEP_S3_KMS_KEY_ID", encryption.and_then(|encryption| encryption.kms_key_id.as_deref())),
+        ("LOCKSTEP_S3_BUCKET_KEY", uses_bucket_key.map(|is_on| if is_on { "true" } else { "false" })),
     ];
     add_variables(pod, &settings);
     // An image of release 0.1.1 would ignore these variables, and upload without the encryption. It rejects the option.
@@ -100,12 +105,12 @@ fn add_s3(pod: &mut CommandPod, s3: &S3Store) {
 }
 
 fn add_keys(pod: &mut CommandPod, secret: &str) {
-    for (key, optional) in [("AWS_ACCESS_KEY_ID", false), ("AWS_SECRET_ACCESS_KEY", false), ("AWS_SESSION_TOKEN", true)]
-    {
-        let (name, key) = (secret.to_owned(), key.to_owned());
-        let secret_key_ref = Some(SecretKeySelector { name, key: key.clone(), optional: Some(optional) });
-        let value_from = Some(EnvVarSource { secret_key_ref, ..Default::default() });
-        pod.0.containers[0].env.get_or_insert_default().push(EnvVar { name: key, value: None, value_from });
+    let keys = [("AWS_ACCESS_KEY_ID", false), ("AWS_SECRET_ACCESS_KEY", false), ("AWS_SESSION_TOKEN", true)];
+    for (key, is_optional) in keys {
+        let selector = SecretKeySelector { name: secret.to_owned(), key: key.to_owned(), optional: Some(is_optional) };
+        let source = EnvVarSource { secret_key_ref: Some(selector), ..Default::default() };
+        let variable = EnvVar { name: key.to_owned(), value: None, value_from: Some(source) };
+        pod.spec.containers[0].env.get_or_insert_default().push(variable);
     }
 }
 
@@ -128,7 +133,7 @@ fn add_identity(pod: &mut CommandPod, identity: &WorkloadIdentity) {
 fn add_variables(pod: &mut CommandPod, settings: &[(&str, Option<&str>)]) {
     for (name, value) in settings.iter().filter(|(_, value)| value.is_some()) {
         let variable = EnvVar { name: (*name).to_owned(), value: value.map(str::to_owned), value_from: None };
-        pod.0.containers[0].env.get_or_insert_default().push(variable);
+        pod.spec.containers[0].env.get_or_insert_default().push(variable);
     }
 }
 

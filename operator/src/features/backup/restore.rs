@@ -10,7 +10,7 @@
 //! [`model::restore`](crate::model::restore) says what the field means once the service exists.
 
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::resource::{Restore, RestorePhase, RestoreStatus};
 use lockstep_client::StatusReport;
@@ -50,7 +50,8 @@ pub struct Report {
 impl Report {
     fn new(phase: RestorePhase, message: Option<String>) -> Self {
         let mut status = RestoreStatus::default();
-        (status.phase, status.message) = (phase, message);
+        status.phase = phase;
+        status.message = message;
         Report { status, ..Report::default() }
     }
 
@@ -94,19 +95,30 @@ pub async fn step(
     state: &mut State,
 ) -> Option<Report> {
     state.recheck = None;
-    let completed = (recorded_phase(service) == Some(RestorePhase::Completed)).then(|| Report::completed(service));
-    if completed.as_ref().map_or(service.restore.is_none(), |_| state.restore_job_is_gone) {
-        return completed;
+    let was_completed = recorded_phase(service) == Some(RestorePhase::Completed);
+    if was_completed && state.restore_job_is_gone {
+        return Some(Report::completed(service));
     }
-    let result =
-        run(&Cluster { context, service }, observed, knows_destinations, &crate::cluster::report::now(), state).await;
-    Some(result.unwrap_or_else(|error| {
-        // An error of the API server must not make a running service look as if it waited for its restore.
-        let (known, _) = plan(service, observed, None);
-        if known.is_unfinished() { Report::stuck(RestorePhase::Pending, explain(&error)) } else { known }
-    }))
+    if !was_completed && service.restore.is_none() {
+        return None;
+    }
+
+    let now = crate::cluster::report::now();
+    match run(&Cluster { context, service }, observed, knows_destinations, &now, state).await {
+        Ok(report) => Some(report),
+        Err(error) => {
+            // An error of the API server must not make a running service look as if it waited for its restore.
+            let (known, _) = plan(service, observed, None);
+            if known.is_unfinished() {
+                Some(Report::stuck(RestorePhase::Pending, explain(&error)))
+            } else {
+                Some(known)
+            }
+        }
+    }
 }
 
+/// Reads the Job, and carries out the [`plan`] for it.
 async fn run(
     cluster: &Cluster<'_>,
     observed: &Observed,
@@ -114,23 +126,27 @@ async fn run(
     now: &Time,
     state: &mut State,
 ) -> Result<Report, Error> {
-    let (service, name) = (cluster.service, job_name(cluster.service));
+    let service = cluster.service;
+    let name = job_name(service);
     let found = cluster.job(&name, now).await?;
     let (report, change) = plan(service, observed, found.as_ref());
     state.restore_job_is_gone = found.is_none() && recorded_phase(service) == Some(RestorePhase::Completed);
     let recheck = if change.is_some() { Some(AFTER_STEP) } else { found.as_ref().map(Found::recheck) };
+
     match change {
         Some(Change::Start(_)) if !knows_destinations => {
             let message = "waiting until the destinations are declared; see the condition Delivering";
             return Ok(Report::new(RestorePhase::Pending, Some(message.to_owned())));
         }
         Some(Change::Start(mut job)) => {
-            if let Some(problem) = cluster.lacks_consent(service.restore.as_ref().and_then(Shared::of_restore)).await? {
+            let source = service.restore.as_ref().and_then(Shared::of_restore);
+            if let Some(problem) = cluster.lacks_consent(source).await? {
                 return Ok(Report::stuck(RestorePhase::Pending, problem.message));
             }
             if let Some(volume) = service.restore.as_ref().and_then(|restore| restore.volume.as_ref()) {
-                let replicas = cluster.pods("app.kubernetes.io/name=lockstep,app.kubernetes.io/component=replica");
-                follow_claim(&mut job, &volume.claim_name, &replicas.await?);
+                let selector = "app.kubernetes.io/name=lockstep,app.kubernetes.io/component=replica";
+                let replicas = cluster.pods(selector).await?;
+                follow_claim(&mut job, &volume.claim_name, &replicas);
             }
             cluster.create(&*job).await?;
         }
@@ -143,16 +159,19 @@ async fn run(
 
 /// Puts the Job on the node of a pod that uses `claim`, because most volumes can be attached to only one node.
 pub fn follow_claim(job: &mut Job, claim: &str, pods: &[Pod]) {
-    let specs = pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()).flat_map(|pod| &pod.spec);
-    let node = specs.into_iter().find_map(|spec| {
+    let uses_claim = |spec: &&PodSpec| {
         let mut claims = spec.volumes.iter().flatten().flat_map(|volume| &volume.persistent_volume_claim);
-        claims.any(|source| source.claim_name == claim).then_some(spec.node_name.as_ref()?)
-    });
-    if let Some((node, pod)) = node.zip(job.spec.as_mut().and_then(|spec| spec.template.spec.as_mut())) {
-        let terms = json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}]);
-        let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
-        (pod.affinity, pod.node_selector) = (Some(typed(json!({"nodeAffinity": required}))), None);
-    }
+        claims.any(|source| source.claim_name == claim)
+    };
+    let specs = pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()).flat_map(|pod| &pod.spec);
+    let Some(node) = specs.filter(uses_claim).find_map(|spec| spec.node_name.as_ref()) else { return };
+    let Some(pod) = job.spec.as_mut().and_then(|spec| spec.template.spec.as_mut()) else { return };
+
+    // This replaces the placement that the pod has inherited from the new service, which might exclude the node.
+    let terms = json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}]);
+    let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
+    pod.affinity = Some(typed(json!({"nodeAffinity": required})));
+    pod.node_selector = None;
 }
 
 /// Returns true if a voter reports that the import has finished. A Byzantine service needs f+1 of them.
@@ -164,11 +183,13 @@ fn is_finished(service: &Service, observed: &Observed) -> bool {
 /// Returns true if the replicas do not wait for a restore, or have data of their own.
 fn has_existed(service: &Service, observed: &Observed) -> bool {
     let Some(genesis) = &service.recorded else { return false };
+    if observed.stateful_set().is_some_and(|set| !is_awaiting(set)) {
+        return true;
+    }
     // Release 0.1.0 reports neither field.
     let has_data = |report: &StatusReport| report.restore.is_none() && report.usage.is_some();
     let reports = &observed.details.reports;
-    observed.stateful_set().is_some_and(|set| !is_awaiting(set))
-        || (observed.all_are_ready(genesis) && !reports.is_empty() && reports.values().all(has_data))
+    observed.all_are_ready(genesis) && !reports.is_empty() && reports.values().all(has_data)
 }
 
 /// Returns the state of the restore, and the change to its Job.
@@ -176,24 +197,27 @@ pub fn plan(service: &Service, observed: &Observed, found: Option<&Found>) -> (R
     let is_ours = |job: &&Found| controller(&job.metadata).is_some_and(|owner| owner.uid == service.owner.uid);
     let own = found.filter(is_ours);
     let was_completed = recorded_phase(service) == Some(RestorePhase::Completed);
-    let Some(restore) = service.restore.as_ref().filter(|_| !was_completed && !is_finished(service, observed)) else {
-        return complete(service, own);
+    let restore = match &service.restore {
+        Some(restore) if !was_completed && !is_finished(service, observed) => restore,
+        _ => return complete(service, own),
     };
+
     if has_existed(service, observed) || recorded_phase(service) == Some(RestorePhase::Refused) {
         let is_unsatisfied = !is_standing(service);
         let message =
             if is_unsatisfied { REFUSED } else { "the service has its data, so nothing needs to be restored" };
         return (Report { is_unsatisfied, ..Report::new(RestorePhase::Refused, Some(message.to_owned())) }, None);
     }
-    match (found, own) {
+    if restore.manual {
         // A Job can be left from the spec before a correction.
-        _ if restore.manual => (await_user(service, observed), own.map(|_| Change::Delete)),
-        (Some(_), None) => {
-            let message = format!("Job {} belongs to something else; delete it if nothing needs it", job_name(service));
-            (Report::stuck(RestorePhase::Pending, message), None)
-        }
-        _ => import(service, observed, restore, own),
+        let change = own.is_some().then_some(Change::Delete);
+        return (await_user(service, observed), change);
     }
+    if found.is_some() && own.is_none() {
+        let message = format!("Job {} belongs to something else; delete it if nothing needs it", job_name(service));
+        return (Report::stuck(RestorePhase::Pending, message), None);
+    }
+    import(service, observed, restore, own)
 }
 
 /// Records the result of the Job, and deletes the Job once the status has it. Its pod would keep a surviving volume's
@@ -203,17 +227,21 @@ fn complete(service: &Service, job: Option<&Found>) -> (Report, Option<Change>) 
     let mut report = Report::completed(service);
     if let Some(Progress::Succeeded(result)) = job.map(|job| &job.progress) {
         let text = |field: &str| result[field].as_str().map(str::to_owned);
-        (report.status.source_service_id, report.status.time) = (text("sourceService"), text("time"));
+        report.status.source_service_id = text("sourceService");
+        report.status.time = text("time");
         report.status.height = result["height"].as_i64();
         if let Some(restore) = service.restore.as_ref().filter(|restore| restore.store.is_some()) {
             report.status.complete = result["complete"].as_bool();
             let unchecked = "the image stops at a gap in the archive without an error; check status.restore.time";
-            let doubt = (restore.newest_of().is_some() && report.status.complete.is_none()).then_some(unchecked);
-            report.status.message = result["missing"].as_str().or(result["warning"].as_str()).or(doubt).map(quoted);
+            let may_have_gap = restore.newest_of().is_some() && report.status.complete.is_none();
+            let warning = result["missing"].as_str().or(result["warning"].as_str());
+            report.status.message = warning.or(may_have_gap.then_some(unchecked)).map(quoted);
         }
     }
+
     let has_ended = job.is_some_and(|job| !matches!(job.progress, Progress::Running | Progress::Retrying(_)));
-    let change = (has_ended && recorded == Some(&report.status)).then_some(Change::Delete);
+    let is_recorded = recorded == Some(&report.status);
+    let change = (has_ended && is_recorded).then_some(Change::Delete);
     (report, change)
 }
 
@@ -223,22 +251,26 @@ fn await_user(service: &Service, observed: &Observed) -> Report {
         if service.machine == Genesis::ETCD { "import etcd --from URL" } else { "backup restore --store URL" };
     let command = format!("kubectl lockstep {command} -n {} -s {}", service.namespace, service.name);
     let mut imports = observed.details.reports.values().filter_map(|report| report.restore.as_ref());
-    let (phase, message) = match imports.any(|import| !import.source.is_empty()) {
-        true => (RestorePhase::Running, format!("the import has begun; if it was interrupted, repeat: {command}")),
-        false => (RestorePhase::Pending, format!("waiting for you to import a state; run: {command}")),
-    };
-    Report::new(phase, Some(message))
+    let has_begun = imports.any(|import| !import.source.is_empty());
+    if has_begun {
+        let message = format!("the import has begun; if it was interrupted, repeat: {command}");
+        Report::new(RestorePhase::Running, Some(message))
+    } else {
+        Report::new(RestorePhase::Pending, Some(format!("waiting for you to import a state; run: {command}")))
+    }
 }
 
+/// Plans an import by the Job. A Job that is stuck or has failed is replaced once the spec asks for a different one.
 fn import(service: &Service, observed: &Observed, restore: &Restore, job: Option<&Found>) -> (Report, Option<Change>) {
     let name = job_name(service);
     let desired = job::build(service, name.clone(), service.owner.clone(), &Task::Restore(restore), None);
     let pending = |message: &str| Report::new(RestorePhase::Pending, Some(message.to_owned()));
     let Some(job) = job else {
-        return match service.recorded.as_ref().is_some_and(|genesis| observed.all_are_ready(genesis)) {
-            true => (pending("starting the Job"), Some(Change::Start(Box::new(desired)))),
-            false => (pending("waiting until all replicas are ready"), None),
-        };
+        let all_are_ready = service.recorded.as_ref().is_some_and(|genesis| observed.all_are_ready(genesis));
+        if !all_are_ready {
+            return (pending("waiting until all replicas are ready"), None);
+        }
+        return (pending("starting the Job"), Some(Change::Start(Box::new(desired))));
     };
     let is_outdated = annotation(&job.metadata, HASH) != annotation(&desired.metadata, HASH);
     let report = match &job.progress {
@@ -249,6 +281,7 @@ fn import(service: &Service, observed: &Observed, restore: &Restore, job: Option
         }
         Progress::Stuck { cause, .. } => Report::stuck(RestorePhase::Pending, format!("Job {name}: {cause}")),
         Progress::Failed(error) => {
+            // The command advises options, but the user sets fields of the spec.
             let error = error
                 .replace("pass --to-height", "set toHeight:")
                 .replace("pass --service with", "set serviceId to")

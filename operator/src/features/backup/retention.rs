@@ -18,24 +18,43 @@ pub fn keep(settings: &BackupSettings, backups: &[&BackupStatus], now: &Time) ->
     let default = if settings.keep_for.is_some() { 1 } else { KEEP_DEFAULT };
     let mut keep = settings.keep.and_then(|keep| usize::try_from(keep).ok()).unwrap_or(default);
     // The window needs a verified backup before its start. The command of release 0.1.1 would keep none.
-    if let Some(window) = window(settings).filter(|_| settings.archive) {
-        let is_inside = |it: &BackupStatus| it.completion_time.as_ref().is_none_or(|time| time.0 > now.0 - window);
-        keep = keep.max(backups.iter().filter(|it| it.verified && is_inside(it)).count() + 1);
+    if settings.archive
+        && let Some(window) = window(settings)
+    {
+        let is_inside =
+            |status: &BackupStatus| status.completion_time.as_ref().is_none_or(|time| time.0 > now.0 - window);
+        let verified_inside = backups.iter().filter(|status| status.verified && is_inside(status)).count();
+        keep = keep.max(verified_inside + 1);
     }
-    // The store does not know which backups are verified, so unverified ones would push out good ones.
+
+    // The store does not know which backups are verified, so unverified ones would push out good ones. Each that is
+    // newer than the last verified one to keep therefore gets a place of its own.
     let mut verified = 0;
-    let among_kept = backups.iter().take_while(|status| {
-        verified += usize::from(status.verified);
-        verified < keep
-    });
-    keep + among_kept.filter(|status| !status.verified).count()
+    let mut unverified = 0;
+    for status in backups {
+        if verified >= keep {
+            break;
+        }
+        if status.verified {
+            verified += 1;
+        } else {
+            unverified += 1;
+        }
+    }
+    keep + unverified
 }
 
+/// Parses `keepFor`.
 fn window(settings: &BackupSettings) -> Option<Duration> {
     let text = settings.keep_for.as_deref()?;
-    let in_unit =
-        |(unit, minutes): (&str, u64)| Some(u64::from(text.strip_suffix(unit)?.parse::<u16>().ok()?) * minutes);
-    [("min", 1), ("m", 1), ("h", 60), ("d", 1440)].into_iter().find_map(in_unit).map(Duration::from_mins)
+    for (unit, minutes) in [("min", 1), ("m", 1), ("h", 60), ("d", 1440)] {
+        if let Some(digits) = text.strip_suffix(unit)
+            && let Ok(number) = digits.parse::<u16>()
+        {
+            return Some(Duration::from_mins(u64::from(number) * minutes));
+        }
+    }
+    None
 }
 
 /// Says why nothing may be pruned, if `keepFor` may have been meant as months, as other backup tools read it.
@@ -43,12 +62,15 @@ fn window(settings: &BackupSettings) -> Option<Duration> {
 /// The CRD cannot refuse such a value, because existing resources have it and would no longer be managed.
 pub fn ambiguity(settings: &BackupSettings, now: &Time) -> Option<String> {
     let number: u64 = settings.keep_for.as_deref()?.strip_suffix('m')?.parse().ok()?;
-    let is_below_interval =
-        || Some(window(settings)? < Schedule::parse(settings.schedule.as_ref()?, now).ok()?.interval()?);
-    (number <= MONTHS_MAX || is_below_interval() == Some(true)).then(|| {
-        format!(
-            "nothing is pruned, because spec.backup.keepFor is {number}m; write {number}min for minutes, or a number \
-             of days such as 90d"
-        )
-    })
+    if number > MONTHS_MAX {
+        // A larger number is suspect only if, as minutes, it is less than the time between two backups.
+        let schedule = Schedule::parse(settings.schedule.as_ref()?, now).ok()?;
+        if window(settings)? >= schedule.interval()? {
+            return None;
+        }
+    }
+    Some(format!(
+        "nothing is pruned, because spec.backup.keepFor is {number}m; write {number}min for minutes, or a number of \
+         days such as 90d"
+    ))
 }

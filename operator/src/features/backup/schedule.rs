@@ -37,21 +37,28 @@ impl Schedule {
     /// A message for the status, if the expression is malformed or matches no date.
     pub fn parse(text: &str, now: &Time) -> Result<Self, String> {
         if let Some(interval) = text.trim().strip_prefix("@every ") {
-            let is_valid = |it: &SignedDuration| INTERVALS.contains(&it.unsigned_abs()) && it.is_positive();
-            let every = interval.parse().ok().filter(is_valid).map(|it| Schedule::Every(it.as_secs()));
-            return every.ok_or_else(|| "@every in spec.backup.schedule needs an interval from 1m to 8784h".to_owned());
+            return match interval.parse::<SignedDuration>() {
+                Ok(interval) if interval.is_positive() && INTERVALS.contains(&interval.unsigned_abs()) => {
+                    Ok(Schedule::Every(interval.as_secs()))
+                }
+                _ => Err("@every in spec.backup.schedule needs an interval from 1m to 8784h".to_owned()),
+            };
         }
-        let cron = CronParser::builder().sloppy_ranges(true).build().parse(&for_croner(text));
-        let schedule =
-            Schedule::Cron(cron.map_err(|error| format!("spec.backup.schedule is invalid: {error}"))?.into());
-        schedule.next(now).map(|_| schedule).ok_or_else(|| "spec.backup.schedule matches no date".to_owned())
+        let parsed = CronParser::builder().sloppy_ranges(true).build().parse(&for_croner(text));
+        let cron = parsed.map_err(|error| format!("spec.backup.schedule is invalid: {error}"))?;
+        let schedule = Schedule::Cron(Box::new(cron));
+        if schedule.next(now).is_none() {
+            return Err("spec.backup.schedule matches no date".to_owned());
+        }
+        Ok(schedule)
     }
 
     /// Returns the latest time in the schedule that is not after `now`. Earlier ones that were missed are skipped.
     pub fn latest(&self, now: &Time) -> Option<Time> {
         match self {
             Schedule::Cron(cron) => {
-                from_second(cron.find_previous_occurrence(&to_chrono(now)?, true).ok()?.timestamp())
+                let latest = cron.find_previous_occurrence(&to_chrono(now)?, true).ok()?;
+                from_second(latest.timestamp())
             }
             Schedule::Every(seconds) => from_second(now.0.as_second() / seconds * seconds),
         }
@@ -60,13 +67,17 @@ impl Schedule {
     /// Returns the time between two runs. For an irregular schedule, it always takes the same two.
     pub fn interval(&self) -> Option<Duration> {
         let first = self.next(&Time(Timestamp::UNIX_EPOCH))?;
-        Some(self.next(&first)?.0.duration_since(first.0).unsigned_abs())
+        let second = self.next(&first)?;
+        Some(second.0.duration_since(first.0).unsigned_abs())
     }
 
     /// Returns the first time in the schedule after `time`.
     pub fn next(&self, time: &Time) -> Option<Time> {
         match self {
-            Schedule::Cron(cron) => from_second(cron.find_next_occurrence(&to_chrono(time)?, false).ok()?.timestamp()),
+            Schedule::Cron(cron) => {
+                let next = cron.find_next_occurrence(&to_chrono(time)?, false).ok()?;
+                from_second(next.timestamp())
+            }
             Schedule::Every(seconds) => from_second(self.latest(time)?.0.as_second() + seconds),
         }
     }
@@ -76,14 +87,16 @@ impl Schedule {
 /// weekday, which ends on Saturday and not on the second Sunday, 7.
 fn for_croner(text: &str) -> String {
     const WEEKDAY: usize = 4;
-    let rewrite = |(position, field): (usize, &str)| {
-        let item = |item: &str| match item.split_once('/') {
+    let mut fields = Vec::new();
+    for (position, field) in text.replace('?', "*").split_whitespace().enumerate() {
+        let rewrite = |item: &str| match item.split_once('/') {
             Some((day, step)) if position == WEEKDAY && !day.contains(['*', '-']) => format!("{day}-6/{step}"),
             _ => item.to_owned(),
         };
-        field.split(',').filter(|item| !item.is_empty()).map(item).collect::<Vec<_>>().join(",")
-    };
-    text.replace('?', "*").split_whitespace().enumerate().map(rewrite).collect::<Vec<_>>().join(" ")
+        let items: Vec<String> = field.split(',').filter(|item| !item.is_empty()).map(rewrite).collect();
+        fields.push(items.join(","));
+    }
+    fields.join(" ")
 }
 
 fn to_chrono(time: &Time) -> Option<DateTime<Utc>> {
@@ -103,20 +116,24 @@ pub fn prefix(service: &Service) -> Option<String> {
 
 /// Returns the resource for the latest time in the service's schedule, and that time, unless it was created before.
 pub fn due(service: &Service, now: &Time) -> Option<(ReplicatedServiceBackup, Time)> {
-    let time = Schedule::parse(service.backup.as_ref()?.schedule.as_ref()?, now).ok()?.latest(now)?;
+    let text = service.backup.as_ref()?.schedule.as_ref()?;
+    let time = Schedule::parse(text, now).ok()?.latest(now)?;
     let last = service.status.backup.as_ref().and_then(|summary| summary.last_schedule_time.as_ref());
     if last >= Some(&time) {
         return None;
     }
-    Some((resource(service, &time.0.strftime("%Y%m%d-%H%M").to_string())?, time))
+    let backup = resource(service, &time.0.strftime("%Y%m%d-%H%M").to_string())?;
+    Some((backup, time))
 }
 
 /// Builds the resource of a scheduled backup whose name ends with `time`.
 pub fn resource(service: &Service, time: &str) -> Option<ReplicatedServiceBackup> {
+    let name = format!("{}{time}", prefix(service)?);
     // It has no owner, so that the list of backups survives the deletion of the service.
-    let mut backup =
-        ReplicatedServiceBackup::new(&format!("{}{time}", prefix(service)?), BackupSpec::of(&service.name));
+    let mut backup = ReplicatedServiceBackup::new(&name, BackupSpec::of(&service.name));
     *backup.labels_mut() = with_user_labels(service, [(BACKUP_OF_LABEL.to_owned(), service.name.clone())].into());
+
+    // The hash tells `catch_up` which settings have had an attempt, so it leaves out the name.
     let pod = pod::template(service, &Task::Create { store: &service.backup.as_ref()?.store, name: "" });
     backup.annotations_mut().insert(HASH.to_owned(), drift::hash(&json!(pod)));
     Some(backup)
@@ -131,9 +148,10 @@ pub fn is_scheduled(service: &Service, backup: &ReplicatedServiceBackup) -> bool
 /// Returns the name under which `backup` is stored. A manual backup gets a name of its own even if an earlier resource
 /// had the same name, because `lockstep backup create` would otherwise return the earlier backup.
 pub fn stored_name(service: &Service, backup: &ReplicatedServiceBackup) -> String {
-    match is_scheduled(service, backup) {
-        true => backup.name_any(),
-        false => format!("manual.{}.{}", backup.name_any(), suffix(backup)),
+    if is_scheduled(service, backup) {
+        backup.name_any()
+    } else {
+        format!("manual.{}.{}", backup.name_any(), suffix(backup))
     }
 }
 

@@ -10,19 +10,21 @@ use crate::features::backup::{self, restore};
 
 /// Returns the next `status` of a backup, with the conditions that follow from its phase.
 pub fn with_conditions(backup: &Backup, mut status: BackupStatus, now: &Time) -> BackupStatus {
-    let (reason, otherwise) = match status.phase {
+    let (reason, default_message) = match status.phase {
         Phase::Completed => (Reason::BackupVerified, "the backup is stored and verified"),
         Phase::Failed if status.digest.is_some() => (Reason::BackupUnverified, "the verification failed"),
         Phase::Failed => (Reason::BackupFailed, "the backup failed"),
         _ => (Reason::BackupUnfinished, "the backup has not completed yet"),
     };
     let previous = backup.status.as_ref().map_or(&[][..], |previous| &previous.conditions);
-    let (mut list, message) = (List::new(previous, backup.metadata.generation, now), status.message.as_deref());
-    list.push(READY, status.phase == Phase::Completed, reason, message.unwrap_or(otherwise));
+    let mut list = List::new(previous, backup.metadata.generation, now);
+    let message = status.message.as_deref().unwrap_or(default_message);
+    list.push(READY, status.phase == Phase::Completed, reason, message);
     if status.phase == Phase::Failed {
-        list.push(STALLED, true, reason, message.unwrap_or(otherwise));
+        list.push(STALLED, true, reason, message);
     }
-    (status.observed_generation, status.conditions) = (backup.metadata.generation, list.finish());
+    status.observed_generation = backup.metadata.generation;
+    status.conditions = list.finish();
     status
 }
 

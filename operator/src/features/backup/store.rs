@@ -19,28 +19,43 @@ pub async fn check(
     summary: &mut BackupSummary,
     now: &Time,
 ) -> Result<(), Error> {
-    let (service, name) = (cluster.service, format!("{}-store-check", cluster.service.name));
-    if service.backup.as_ref().is_none_or(|settings| settings.archive && !service.is_stopped()) {
+    let service = cluster.service;
+    let name = format!("{}-store-check", service.name);
+    let needs_check = service.backup.as_ref().is_some_and(|settings| !settings.archive || service.is_stopped());
+    if !needs_check {
         summary.check = None;
         return Ok(());
     }
-    let check = summary.check.as_ref();
-    let checked = check.and_then(|it| it.check_time.as_ref()).max(summary.last_backup_time.as_ref());
-    let last = (checked, check.is_some_and(|it| it.error.is_some()));
+
+    // The verification of a backup has read the store too, so it counts as a check.
+    let last_check = summary.check.as_ref();
+    let check_time = last_check.and_then(|check| check.check_time.as_ref());
+    let evidence_time = check_time.max(summary.last_backup_time.as_ref());
+    let has_problem = last_check.is_some_and(|check| check.error.is_some());
+    let is_backing_up = plan::current(backups).is_some_and(|backup| backup.phase() != Phase::Pending);
+
     let job = cluster.job(&name, now).await?;
-    match listing::next(service, &name, job.as_ref(), last, now) {
+    match listing::next(service, &name, job.as_ref(), (evidence_time, has_problem), now) {
         // The listing would lack the backup that is the newest one by the time of its result.
-        Next::Step(Some(Step::Start(_))) if plan::current(backups).is_some_and(|it| it.phase() != Phase::Pending) => {}
+        Next::Step(Some(Step::Start(_))) if is_backing_up => {}
         Next::Step(step) => cluster.carry_out(&[], step.into_iter().collect()).await?,
         Next::Blocked(error) => summary.check.get_or_insert_default().error = Some(error),
         Next::Record(began, listed) => {
-            let newest = backups.iter().flat_map(|it| &it.status).find(|it| it.backup_name == summary.last_backup);
+            let mut statuses = backups.iter().flat_map(|backup| &backup.status);
+            let newest = statuses.find(|status| status.backup_name == summary.last_backup);
             let height = newest.and_then(|status| status.height).unwrap_or(0);
+
             let mut check = StoreCheck::default();
-            check.backup_lost = listed.as_ref().is_ok_and(|report| !reaches(report, height));
-            let lost =
-                || format!("backup {} is missing or damaged", summary.last_backup.as_deref().unwrap_or_default());
-            (check.check_time, check.error) = (Some(began), listed.err().or_else(|| check.backup_lost.then(lost)));
+            check.check_time = Some(began);
+            match listed {
+                Ok(report) if reaches(report, height) => {}
+                Ok(_) => {
+                    let lost = summary.last_backup.as_deref().unwrap_or_default();
+                    check.backup_lost = true;
+                    check.error = Some(format!("backup {lost} is missing or damaged"));
+                }
+                Err(error) => check.error = Some(error),
+            }
             summary.check = Some(check);
         }
     }
@@ -55,7 +70,8 @@ fn reaches(report: &Value, height: i64) -> bool {
         // The store is empty, or the image is older than release 0.1.3. A shortened list lacks the newest backups.
         None => {
             let mut backups = report["backups"].as_array().into_iter().flatten();
-            report["truncated"] == true || backups.any(|it| it["damaged"] != true && is_enough(&it["height"]))
+            report["truncated"] == true
+                || backups.any(|backup| backup["damaged"] != true && is_enough(&backup["height"]))
         }
     }
 }

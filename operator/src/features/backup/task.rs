@@ -85,8 +85,11 @@ impl Task<'_> {
                     ("to-height", restore.to_height.map(|height| height.to_string())),
                     ("to-time", restore.to_time.clone()),
                 ];
-                let flag = restore.allow_incomplete.then_some("--allow-incomplete");
-                (["backup", "restore"].into_iter().chain(flag).collect(), options)
+                let mut words = vec!["backup", "restore"];
+                if restore.allow_incomplete {
+                    words.push("--allow-incomplete");
+                }
+                (words, options)
             }
         };
         let raise = if let Task::Restore(restore) = self { restore.raise_versions } else { None };
@@ -95,16 +98,23 @@ impl Task<'_> {
             ("store", self.store().and_then(url)),
             ("report", given("/dev/termination-log")),
         ];
-        let options =
-            options.into_iter().chain(common).filter_map(|(name, value)| Some(format!("--{name}={}", value?)));
-        words.into_iter().map(str::to_owned).chain(options).collect()
+        let mut arguments: Vec<String> = words.into_iter().map(str::to_owned).collect();
+        for (name, value) in options.into_iter().chain(common) {
+            if let Some(value) = value {
+                arguments.push(format!("--{name}={value}"));
+            }
+        }
+        arguments
     }
 }
 
 /// Returns the store as a pod addresses it.
 fn url(store: &Store) -> Option<String> {
-    let s3 = store.s3.as_ref().map(|s3| (format!("s3://{}", s3.bucket), &s3.prefix));
-    let (root, path) = s3.or_else(|| store.volume.as_ref().map(|volume| (VOLUME.to_owned(), &volume.path)))?;
+    let (root, path) = match (&store.s3, &store.volume) {
+        (Some(s3), _) => (format!("s3://{}", s3.bucket), &s3.prefix),
+        (None, Some(volume)) => (VOLUME.to_owned(), &volume.path),
+        (None, None) => return None,
+    };
     Some(match path {
         Some(path) => format!("{root}/{}", path.trim_end_matches('/')),
         None => root,

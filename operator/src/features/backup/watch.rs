@@ -29,7 +29,9 @@ pub async fn run(
     let mut is_failing = false;
     let watching = events.reflect(writer).for_each(|event| {
         match event {
-            Err(error) if !std::mem::replace(&mut is_failing, true) => {
+            // Only the first error of an outage is logged.
+            Err(error) if !is_failing => {
+                is_failing = true;
                 tracing::warn!(%error, "failed to watch ReplicatedServiceBackups; retrying");
             }
             Ok(watcher::Event::InitDone) => is_failing = false,
@@ -53,11 +55,12 @@ async fn report_others(context: &Context, exists: impl Fn(&str, &str) -> bool) {
         }
         for backup in context.backups.unfinished() {
             let service = &backup.spec.service;
-            if !exists(&backup.namespace().unwrap_or_default(), service)
-                && let Some(Step::Record(_, status)) =
-                    plan::note(&backup, Some(format!("this namespace has no ReplicatedService {service}")))
-                && let Err(error) = cluster::record(context, &backup, *status).await
-            {
+            if exists(&backup.namespace().unwrap_or_default(), service) {
+                continue;
+            }
+            let message = format!("this namespace has no ReplicatedService {service}");
+            let Some(Step::Record(_, status)) = plan::note(&backup, Some(message)) else { continue };
+            if let Err(error) = cluster::record(context, &backup, *status).await {
                 tracing::debug!(%error, "failed to report a backup without a service");
             }
         }

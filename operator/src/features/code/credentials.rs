@@ -33,11 +33,14 @@ struct Entry {
 /// # Errors
 /// The end of a sentence about the Secret. It never quotes the Secret's content.
 pub fn find(config: &[u8], registry: &str, repository: &str) -> Result<Credentials, String> {
+    // The JSON parser rejects a byte order mark.
     let config = config.strip_prefix("\u{feff}".as_bytes()).unwrap_or(config);
     let config: Config = serde_json::from_slice(config).map_err(|_| "does not hold a valid Docker config")?;
-    let (host, path) = (canonical(registry), format!("{repository}/"));
+    let host = canonical(registry);
+    let path = format!("{repository}/");
     let scoped = config.auths.iter().map(|(key, entry)| (Scope::parse(key), entry));
-    let found = scoped.filter(|(scope, _)| scope.covers(&host, &path)).max_by(|(a, _), (b, _)| a.cmp(b));
+    let covering = scoped.filter(|(scope, _)| scope.covers(&host, &path));
+    let found = covering.max_by(|(one, _), (other, _)| one.cmp(other));
     let (_, entry) = found.ok_or_else(|| format!("has no entry for {registry}"))?;
     entry.credentials().ok_or_else(|| format!("has no user name and password for {registry}"))
 }
@@ -45,7 +48,10 @@ pub fn find(config: &[u8], registry: &str, repository: &str) -> Result<Credentia
 impl Entry {
     fn credentials(&self) -> Option<Credentials> {
         let (username, password) = match self.auth.as_ref().filter(|auth| !auth.0.is_empty()) {
-            Some(auth) => str::from_utf8(&auth.0).ok()?.trim_end_matches(['\r', '\n']).split_once(':')?,
+            Some(auth) => {
+                let text = str::from_utf8(&auth.0).ok()?;
+                text.trim_end_matches(['\r', '\n']).split_once(':')?
+            }
             None => (self.username.as_deref()?, self.password.as_deref()?),
         };
         Some(Credentials { username: username.to_owned(), password: password.to_owned() })
@@ -63,7 +69,8 @@ struct Scope {
 impl Scope {
     /// A key may be a URL with the API's version, such as `https://index.docker.io/v1/`.
     fn parse(key: &str) -> Self {
-        let key = format!("{}/", key.split_once("://").map_or(key, |(_, rest)| rest).trim_end_matches('/'));
+        let without_scheme = key.split_once("://").map_or(key, |(_, rest)| rest);
+        let key = format!("{}/", without_scheme.trim_end_matches('/'));
         let (host, path) = key.split_once('/').unwrap_or_default();
         let path = ["v1/", "v2/"].iter().find_map(|version| path.strip_prefix(version)).unwrap_or(path);
         Scope { host: canonical(host), path: path.to_owned() }
@@ -74,7 +81,8 @@ impl Scope {
             let (name, port) = host.split_once(':').unwrap_or((host, ""));
             (name.split('.').collect(), port)
         }
-        let ((patterns, own_port), (labels, port)) = (split(&self.host), split(host));
+        let (patterns, own_port) = split(&self.host);
+        let (labels, port) = split(host);
         own_port == port
             && patterns.len() == labels.len()
             && patterns.iter().zip(labels).all(|(pattern, label)| matches(pattern, label))
@@ -86,10 +94,18 @@ impl Scope {
 fn matches(pattern: &str, label: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == label };
     let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inner = label.strip_prefix(first).and_then(|label| label.strip_suffix(last));
-    inner.and_then(|inner| middle.split('*').try_fold(inner, |rest, part| Some(rest.split_once(part)?.1))).is_some()
+    let Some(after_first) = label.strip_prefix(first) else { return false };
+    let Some(mut unmatched) = after_first.strip_suffix(last) else { return false };
+
+    // The parts between the wildcards must occur in their order.
+    for part in middle.split('*') {
+        let Some((_, after_part)) = unmatched.split_once(part) else { return false };
+        unmatched = after_part;
+    }
+    true
 }
 
+/// Returns a host in lower case, with one name for all of Docker Hub's hosts.
 fn canonical(host: &str) -> String {
     match host {
         "index.docker.io" | "registry-1.docker.io" => "docker.io".to_owned(),

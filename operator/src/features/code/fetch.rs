@@ -36,7 +36,8 @@ impl Fetcher {
     pub async fn fetch(&self, source: &Source, id: CodeId) -> Result<Vec<u8>, Problem> {
         match source {
             Source::ConfigMap(key) => {
-                let (file, mut packer) = (self.value(key).await?, Packer::new(source.to_string()));
+                let file = self.value(key).await?;
+                let mut packer = Packer::new(source.to_string());
                 // The operator has one thread, and decompression may take a second.
                 let packed = tokio::task::spawn_blocking(move || packer.push(&file).and_then(|()| packer.finish(id)));
                 packed.await.map_err(|error| Cause::Interrupted.because(quote(error)))?
@@ -45,6 +46,7 @@ impl Fetcher {
         }
     }
 
+    /// Reads an entry of a ConfigMap.
     async fn value(&self, ConfigMapKey { name, key, .. }: &ConfigMapKey) -> Result<Vec<u8>, Problem> {
         let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), &self.service.namespace);
         let Some(map) = api.get_opt(name).await.map_err(unreadable("ConfigMap", name))? else {
@@ -52,7 +54,8 @@ impl Fetcher {
             return Err(Cause::ConfigMapMissing.because(message));
         };
         // kubectl stores a file in `data` if it happens to be valid UTF-8.
-        let (mut binary, mut text) = (map.binary_data.unwrap_or_default(), map.data.unwrap_or_default());
+        let mut binary = map.binary_data.unwrap_or_default();
+        let mut text = map.data.unwrap_or_default();
         let value = binary.remove(key).map(|bytes| bytes.0).or_else(|| text.remove(key).map(String::into_bytes));
         value.ok_or_else(|| {
             let keys: Vec<String> = binary.into_keys().chain(text.into_keys()).collect();
@@ -61,6 +64,7 @@ impl Fetcher {
         })
     }
 
+    /// Gathers what the child process needs for a pull.
     async fn pull(&self, oci: &Oci, id: CodeId) -> Result<Pull, Problem> {
         self.check_registry(&oci.reference)?;
         let credentials = match &oci.pull_secret {
@@ -80,6 +84,7 @@ impl Fetcher {
         })
     }
 
+    /// Fails if the operator's flags do not allow pulling `reference`.
     fn check_registry(&self, reference: &str) -> Result<(), Problem> {
         let reference = parse_reference(reference)?;
         let repository = format!("{}/{}/", reference.registry(), reference.repository()).to_ascii_lowercase();
@@ -91,6 +96,7 @@ impl Fetcher {
         Err(Cause::RegistryNotAllowed.because(format!("the operator pulls code only from {}", quote(allowed))))
     }
 
+    /// Reads the credentials for `reference` from the pull secret `name`.
     async fn credentials(&self, name: &str, reference: &str) -> Result<Credentials, Problem> {
         let invalid = |why: &str| {
             let advice = "create it with kubectl create secret docker-registry";
@@ -98,12 +104,19 @@ impl Fetcher {
         };
         let api: Api<Secret> = Api::namespaced(self.client.clone(), &self.service.namespace);
         let secret = api.get_opt(name).await.map_err(unreadable("Secret", name))?;
-        let (service, shared) = (&self.service, Shared::Secret(name));
-        let secret = secret.filter(|it| consent::is_given(&service.name, &it.metadata) || shared.is_exempt(service));
-        let secret = secret.ok_or_else(|| Cause::PullSecretInvalid.because(shared.problem(service).message))?;
-        let data = secret.data.filter(|_| secret.type_.as_deref() == Some(PULL_SECRET_TYPE));
-        let config = data.and_then(|mut data| data.remove(PULL_SECRET_KEY));
-        let config = config.ok_or_else(|| invalid(&format!("is not of type {PULL_SECRET_TYPE}")))?;
+        let service = &self.service;
+        let shared = Shared::Secret(name);
+        let may_use = |secret: &Secret| consent::is_given(&service.name, &secret.metadata) || shared.is_exempt(service);
+        // A missing Secret gets the same message as one that does not consent.
+        let Some(secret) = secret.filter(may_use) else {
+            return Err(Cause::PullSecretInvalid.because(shared.problem(service).message));
+        };
+
+        let has_type = secret.type_.as_deref() == Some(PULL_SECRET_TYPE);
+        let config = match secret.data.unwrap_or_default().remove(PULL_SECRET_KEY) {
+            Some(config) if has_type => config,
+            _ => return Err(invalid(&format!("is not of type {PULL_SECRET_TYPE}"))),
+        };
         let reference = parse_reference(reference)?;
         credentials::find(&config.0, reference.registry(), reference.repository()).map_err(|why| invalid(&why))
     }

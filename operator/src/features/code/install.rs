@@ -62,7 +62,8 @@ impl Drop for Task {
 impl Install {
     /// Starts the attempt in the background.
     pub fn spawn(self) -> Task {
-        let (sender, progress) = watch::channel(self.source.clone().map_or(Progress::Compiling, Progress::Fetching));
+        let first_phase = self.source.clone().map_or(Progress::Compiling, Progress::Fetching);
+        let (sender, progress) = watch::channel(first_phase);
         let handle = tokio::spawn(async move {
             let result = tokio::time::timeout(TIMEOUT, self.run(&sender)).await;
             result.unwrap_or_else(|_| Err(interrupted(format!("it took more than {} s", TIMEOUT.as_secs()))))
@@ -72,6 +73,7 @@ impl Install {
 
     async fn run(&self, progress: &watch::Sender<Progress>) -> Result<(), Problem> {
         if let Some(source) = &self.source {
+            // The slot limits the memory for files, so it is held until the upload has ended.
             let (packed, _slot) = self.slots.fetch(source, self.fetcher.fetch(source, self.wanted.id)).await;
             let mut packed = packed?;
             if matches!(self.admin, Admin::Signed(..)) {

@@ -91,7 +91,8 @@ impl Packer {
     }
 
     fn hash_compressed(&mut self, bytes: &[u8]) -> Result<(), Problem> {
-        let (mut decoder, mut buffer) = (MultiGzDecoder::new(bytes), vec![0; 64 << 10]);
+        let mut decoder = MultiGzDecoder::new(bytes);
+        let mut buffer = vec![0; 64 << 10];
         loop {
             match decoder.read(&mut buffer) {
                 Ok(0) => return Ok(()),
@@ -104,8 +105,10 @@ impl Packer {
         }
     }
 
+    /// Counts and hashes uncompressed bytes. Fails for a tar archive, and for a file that is too large.
     fn hash(&mut self, raw: &[u8]) -> Result<(), Problem> {
-        self.head.extend(raw.iter().take(TAR_MARK.end - self.head.len()));
+        let missing = TAR_MARK.end - self.head.len();
+        self.head.extend(raw.iter().take(missing));
         // A media type proves nothing, because ORAS labels every file as a tar archive by default.
         if self.head.get(TAR_MARK) == Some(b"ustar") && !self.head.starts_with(b"\0asm") {
             return Err(Cause::ArtifactInvalid.because(format!(
@@ -129,7 +132,8 @@ impl Packer {
 
 /// Returns the problem of a file that exceeds a size limit.
 pub fn too_large(source: &str) -> Problem {
-    let (raw, packed) = (CODE_BYTES_MAX >> 20, PACKED_CODE_BYTES_MAX >> 20);
+    let raw = CODE_BYTES_MAX >> 20;
+    let packed = PACKED_CODE_BYTES_MAX >> 20;
     Cause::CodeTooLarge
         .because(format!("the code in {source} exceeds the limit of {raw} MiB, or {packed} MiB compressed"))
 }

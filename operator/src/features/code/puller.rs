@@ -36,11 +36,12 @@ pub async fn run(pull: &Pull) -> Result<Vec<u8>, Problem> {
     if output.status.success() {
         return Ok(output.stdout);
     }
-    Err(serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
-        let error = quote(String::from_utf8_lossy(&output.stderr));
-        tracing::warn!(reference = pull.reference, status = %output.status, error, "pull process failed");
-        pull.invalid("the pull was aborted, probably for lack of memory; see the operator's log")
-    }))
+    if let Ok(problem) = serde_json::from_slice(&output.stdout) {
+        return Err(problem);
+    }
+    let error = quote(String::from_utf8_lossy(&output.stderr));
+    tracing::warn!(reference = pull.reference, status = %output.status, error, "pull process failed");
+    Err(pull.invalid("the pull was aborted, probably for lack of memory; see the operator's log"))
 }
 
 async fn spawn(pull: &Pull) -> io::Result<Output> {

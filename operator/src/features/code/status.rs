@@ -13,15 +13,19 @@ impl Report for Progress {
     fn write(&self, Draft { service, observed, status, list, .. }: &mut Draft<'_>) {
         let Some(wanted) = &service.code else { return };
         let previous = &service.status;
-        status.code =
-            reporter(service, observed).map_or_else(|| previous.code.clone(), |(_, found)| code_status(found));
+        status.code = match reporter(service, observed) {
+            Some((_, deployment)) => code_status(deployment),
+            None => previous.code.clone(),
+        };
 
-        let (reason, message) = (self.reason(), self.describe(service, wanted.id));
+        let reason = self.reason();
+        let message = self.describe(service, wanted.id);
         // The code does not change while the replicas are down, so the last report about this spec still holds.
         let last = previous.condition(CODE_ACTIVE).filter(|last| last.observed_generation == service.generation);
-        match (self, last) {
-            (Progress::Unknown, Some(_)) => list.keep(CODE_ACTIVE),
-            _ => list.push(CODE_ACTIVE, *self == Progress::Active, reason, &message),
+        if *self == Progress::Unknown && last.is_some() {
+            list.keep(CODE_ACTIVE);
+        } else {
+            list.push(CODE_ACTIVE, *self == Progress::Active, reason, &message);
         }
 
         if !list.holds(CODE_ACTIVE) && list.holds(READY) {

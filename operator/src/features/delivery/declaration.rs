@@ -43,19 +43,26 @@ pub enum Call {
 
 /// Returns what the replicas learn about the destinations of the spec.
 pub fn destinations(service: &Service) -> Vec<Destination> {
-    service.destinations.iter().map(|it| Destination::new(&it.name, it.is_lockstep())).collect()
+    service
+        .destinations
+        .iter()
+        .map(|destination| Destination::new(&destination.name, destination.is_lockstep()))
+        .collect()
 }
 
 /// Returns true if the voters report destinations. Adopted volumes can have some that the spec never had.
 pub fn is_reported(service: &Service, observed: &Observed) -> bool {
-    let has_any = |it: &StatusReport| it.outbox.as_ref().is_some_and(|it| !it.declaration.destinations.is_empty());
+    let has_any = |report: &StatusReport| {
+        report.outbox.as_ref().is_some_and(|outbox| !outbox.declaration.destinations.is_empty())
+    };
     service.recorded.as_ref().is_some_and(|genesis| observed.voters_confirm(genesis, has_any))
 }
 
 /// Returns the destinations according to the local replica that has applied the most blocks, in the crash model.
 pub fn reported(observed: &Observed) -> Vec<Destination> {
     let newest = observed.details.reports.values().max_by_key(|report| report.status.applied);
-    newest.and_then(|report| report.outbox.as_ref()).map(|it| it.declaration.destinations.clone()).unwrap_or_default()
+    let outbox = newest.and_then(|report| report.outbox.as_ref());
+    outbox.map(|outbox| outbox.declaration.destinations.clone()).unwrap_or_default()
 }
 
 /// Returns the calls that lead from the declaration that was `found` to that of the spec.
@@ -68,10 +75,20 @@ pub fn plan(service: &Service, found: &Declaration, worker: Worker) -> Vec<Call>
         Worker::StoredKey(key) | Worker::NewKey(key) => vec![key.to_string()],
     };
     let wanted = Declaration::new(destinations(service), workers);
-    let declare = (wanted != *found).then_some(Call::Declare(wanted));
-    let Worker::NewKey(key) = worker else { return Vec::from_iter(declare) };
-    let former = found.workers.iter().filter_map(|name| name.parse().ok());
-    former.map(Call::Revoke).chain(declare).chain([Call::Authorize(key)]).collect()
+
+    // The former keys are revoked while the declaration still names them, and the new one is authorized last.
+    let mut calls = Vec::new();
+    if matches!(worker, Worker::NewKey(_)) {
+        let former_keys = found.workers.iter().filter_map(|name| name.parse().ok());
+        calls.extend(former_keys.map(Call::Revoke));
+    }
+    if wanted != *found {
+        calls.push(Call::Declare(wanted));
+    }
+    if let Worker::NewKey(key) = worker {
+        calls.push(Call::Authorize(key));
+    }
+    calls
 }
 
 /// Carries out the [`plan`]. Returns the decision of an administrator that keeps the worker from delivering, if any.
@@ -82,40 +99,52 @@ pub async fn reconcile(cluster: &Cluster<'_>, observed: &Observed, admin: &Admin
     let status = if has_outbox { admin.outbox_status().await? } else { Default::default() };
     let declare = |worker| carry_out(service, admin, plan(service, &status.declaration, worker));
     if service.destinations.is_empty() {
-        return declare(Worker::Absent).await.map(|()| None);
+        declare(Worker::Absent).await?;
+        return Ok(None);
     }
-    if service.fault_model == FaultModel::Byzantine {
-        let secret = KeySecret::read(cluster).await?;
-        let key = secret.key.clone().unwrap_or_else(SecretKey::generate);
-        let public = key.public_key();
-        if admin.has_council().await? {
-            // A council takes its time, so it must be asked for the same key in each reconcile.
-            secret.store(cluster, observed, &key).await?;
-            let is_authorized = admin.client_keys().await?.contains(&public);
-            carry_out(service, admin, petition(service, &status.declaration, public, is_authorized)).await?;
-            return Ok(paused(service, status.is_paused));
-        }
-        declare(if secret.key.is_some() { Worker::StoredKey(public) } else { Worker::NewKey(public) }).await?;
-        secret.store(cluster, observed, &key).await?;
-        if !admin.client_keys().await?.contains(&public) {
-            let command = format!("kubectl delete secret {} -n {namespace}", service.delivery_key_name());
-            let message = format!("the worker's key {public} is revoked; to get a new one, run: {command}");
-            return Ok(Some(Problem { reason: Reason::WorkerKeyRevoked, message }));
-        }
-    } else {
+    if service.fault_model != FaultModel::Byzantine {
         declare(Worker::Named).await?;
+        return Ok(paused(service, status.is_paused));
+    }
+
+    let secret = KeySecret::read(cluster).await?;
+    let key = secret.key.clone().unwrap_or_else(SecretKey::generate);
+    let public = key.public_key();
+    if admin.has_council().await? {
+        // A council takes its time, so it must be asked for the same key in each reconcile.
+        secret.store(cluster, observed, &key).await?;
+        let is_authorized = admin.client_keys().await?.contains(&public);
+        let calls = plan_for_council(service, &status.declaration, public, is_authorized);
+        carry_out(service, admin, calls).await?;
+        return Ok(paused(service, status.is_paused));
+    }
+
+    // Here a key is stored only after it was authorized, so a stored key that is not authorized has been revoked.
+    let worker = if secret.key.is_some() { Worker::StoredKey(public) } else { Worker::NewKey(public) };
+    declare(worker).await?;
+    secret.store(cluster, observed, &key).await?;
+    if !admin.client_keys().await?.contains(&public) {
+        let command = format!("kubectl delete secret {} -n {namespace}", service.delivery_key_name());
+        let message = format!("the worker's key {public} is revoked; to get a new one, run: {command}");
+        return Ok(Some(Problem { reason: Reason::WorkerKeyRevoked, message }));
     }
     Ok(paused(service, status.is_paused))
 }
 
 /// Returns the calls for which a council is asked. The workers of other sites stay declared, so that one of them can
 /// take over without another approval.
-fn petition(service: &Service, found: &Declaration, key: PublicKey, is_authorized: bool) -> Vec<Call> {
+fn plan_for_council(service: &Service, found: &Declaration, key: PublicKey, is_authorized: bool) -> Vec<Call> {
     let others = found.workers.iter().filter(|name| service.site.is_some() && **name != key.to_string());
     let workers = others.take(WORKERS_MAX - 1).cloned().chain([key.to_string()]).collect();
     let wanted = Declaration::new(destinations(service), workers);
-    let declare = (wanted != *found).then_some(Call::Declare(wanted));
-    declare.into_iter().chain((!is_authorized).then_some(Call::Authorize(key))).collect()
+    let mut calls = Vec::new();
+    if wanted != *found {
+        calls.push(Call::Declare(wanted));
+    }
+    if !is_authorized {
+        calls.push(Call::Authorize(key));
+    }
+    calls
 }
 
 fn paused(Service { name, namespace, .. }: &Service, is_paused: bool) -> Option<Problem> {

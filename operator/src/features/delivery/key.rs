@@ -23,16 +23,18 @@ pub struct KeySecret {
 impl KeySecret {
     /// Reads the Secret. Fails if it belongs to something else.
     pub async fn read(cluster: &Cluster<'_>) -> Result<Self, Problem> {
-        let (service, name) = (cluster.service, cluster.service.delivery_key_name());
+        let service = cluster.service;
+        let name = service.delivery_key_name();
         let Some(found) = cluster.get::<Secret>(&name).await? else { return Ok(KeySecret { key: None, found: None }) };
         if matches!(Ownership::of(service, &found.metadata), Ownership::Foreign | Ownership::Former) {
             let message =
                 format!("Secret {name} exists and does not belong to this resource; delete it if nothing needs it");
             return Err(Problem { reason: Reason::NameTaken, message });
         }
-        let entry = |name: &str| found.data.as_ref().and_then(|data| data.get(name)).map_or(&[][..], |it| &it.0);
+        let entry = |name: &str| found.data.as_ref().and_then(|data| data.get(name)).map_or(&[][..], |bytes| &bytes.0);
         let credentials = Credentials::from_files(entry(Credentials::GENESIS_FILE), entry(Credentials::KEY_FILE)).ok();
-        let key = credentials.filter(|it| Some(it.genesis()) == service.recorded.as_ref()).map(|it| it.key().clone());
+        let is_for_this_service = |credentials: &Credentials| Some(credentials.genesis()) == service.recorded.as_ref();
+        let key = credentials.filter(is_for_this_service).map(|credentials| credentials.key().clone());
         Ok(KeySecret { key, found: Some(found) })
     }
 
@@ -50,7 +52,7 @@ impl KeySecret {
         let metadata = build::meta(service, service.delivery_key_name());
         let wanted = Secret { metadata, data: Some(data.collect()), ..Default::default() };
         let is_current =
-            |it: &Secret| it.data == wanted.data && Ownership::of(service, &it.metadata) == Ownership::Ours;
+            |found: &Secret| found.data == wanted.data && Ownership::of(service, &found.metadata) == Ownership::Ours;
         if !self.found.as_ref().is_some_and(is_current) {
             cluster.apply(&wanted).await?;
         }

@@ -74,7 +74,9 @@ impl Report for Progress {
             };
         };
         list.push(DELIVERING, false, first.reason, &first.message);
-        others.iter().for_each(|other| list.amend(DELIVERING, None, &other.message));
+        for other in others {
+            list.amend(DELIVERING, None, &other.message);
+        }
         // Calls that send to an undeclared destination fail. Every other obstacle only delays messages.
         if !self.is_declared && list.holds(READY) {
             list.push(READY, false, Reason::DestinationsNotDeclared, &first.message);
@@ -108,40 +110,64 @@ impl Delivery {
         if service.destinations.is_empty() && !had_destinations && !declaration::is_reported(service, observed) {
             return None;
         }
+
+        // The last check stands until its interval ends or its inputs change.
         let ready = service.recorded.as_ref().map_or(0, |genesis| observed.ready(genesis));
         let is_other = |name: &&str| service.site.as_ref().is_some_and(|site| site.name != *name);
         let elsewhere = sites::primary(service, observed).filter(is_other).map(str::to_owned);
         let in_force =
             drift::hash(&json!([service.generation, service.destinations, service.status.proven, elsewhere]));
         let inputs = (in_force, ready, is_restoring);
-        if let Some(last) = self.last.as_ref().filter(|it| it.inputs == inputs && now < it.time + it.interval) {
+        if let Some(last) = &self.last
+            && last.inputs == inputs
+            && now < last.time + last.interval
+        {
             return Some(last.progress.clone());
         }
 
-        let mut obstacles = Vec::from_iter(self.declare(cluster, observed, is_restoring).await.err());
+        let mut obstacles = Vec::new();
+        if let Err(obstacle) = self.declare(cluster, observed, is_restoring).await {
+            obstacles.push(obstacle);
+        }
         // The worker follows the spec also while the service is down.
         if service.recorded.is_some() && !is_restoring {
-            let result = worker::reconcile(cluster, certificates, elsewhere.is_none(), &mut obstacles).await;
-            obstacles.extend(result.err());
+            let run_here = elsewhere.is_none();
+            if let Err(obstacle) = worker::reconcile(cluster, certificates, run_here, &mut obstacles).await {
+                obstacles.push(obstacle);
+            }
         }
-        obstacles.extend(withheld(service));
-        obstacles.sort_by_key(|it| (it.reason == Reason::WaitingToDeliver, it.reason == Reason::DeliveryPaused));
+        if let Some(obstacle) = withheld(service) {
+            obstacles.push(obstacle);
+        }
+        // `false` sorts first, so the order is: failures, a pause, and what ends by itself.
+        obstacles.sort_by_key(|obstacle| {
+            (obstacle.reason == Reason::WaitingToDeliver, obstacle.reason == Reason::DeliveryPaused)
+        });
 
         let interval = if obstacles == [worker::starting()] { SOON } else { CHECK_INTERVAL };
         let is_gone = service.destinations.is_empty() && obstacles.is_empty();
+        if is_gone {
+            self.last = None;
+            return None;
+        }
         let progress = Progress { obstacles, is_declared: self.is_declared(service), elsewhere };
-        self.last = (!is_gone).then_some(Check { time: now, interval, inputs, progress });
-        self.last.as_ref().map(|last| last.progress.clone())
+        self.last = Some(Check { time: now, interval, inputs, progress: progress.clone() });
+        Some(progress)
     }
 
     /// Brings the service's side in line with the spec. Fails unless the service then gives messages to the worker.
     async fn declare(&mut self, cluster: &Cluster<'_>, observed: &Observed, is_restoring: bool) -> Result<(), Problem> {
-        let (service, wanted) = (cluster.service, declaration::destinations(cluster.service));
+        let service = cluster.service;
+        let wanted = declaration::destinations(service);
         if let Some(obstacle) = sites::settings_obstacle(service, observed) {
+            // This site must not change the declaration, but another one may have made it.
             self.declared = declaration::reported(observed);
-            let pending = || Err(waiting(&format!("the destinations are not declared yet: {obstacle}")));
-            return if self.is_declared(service) { Ok(()) } else { pending() };
+            if self.is_declared(service) {
+                return Ok(());
+            }
+            return Err(waiting(&format!("the destinations are not declared yet: {obstacle}")));
         }
+
         let admin = admin(service, observed)?;
         // A call without an answer may still have removed the others.
         self.declared.retain(|destination| wanted.contains(destination));
@@ -154,15 +180,26 @@ impl Delivery {
             _ => problem,
         })?;
         self.declared = wanted;
-        is_restoring.then(|| waiting("the restore has not completed")).or(obstacle).map_or(Ok(()), Err)
+
+        if is_restoring {
+            return Err(waiting("the restore has not completed"));
+        }
+        match obstacle {
+            Some(obstacle) => Err(obstacle),
+            None => Ok(()),
+        }
     }
 }
 
 /// Returns the means to call the service. Without a quorum, a call would only hold up the reconcile.
 fn admin(service: &Service, observed: &Observed) -> Result<Admin, Problem> {
-    let genesis = service.recorded.as_ref().filter(|genesis| observed.has_quorum(genesis) && !service.is_stopped());
-    let pod = genesis.and_then(|genesis| observed.contact(genesis).or_else(|| Some(observed.replicas().next()?.0)));
-    let pod = pod.ok_or_else(|| waiting("the service is not available"))?;
+    let unavailable = || waiting("the service is not available");
+    let genesis = service.recorded.as_ref().ok_or_else(unavailable)?;
+    if !observed.has_quorum(genesis) || service.is_stopped() {
+        return Err(unavailable());
+    }
+    let any_responding = || observed.replicas().next().map(|(ordinal, _)| ordinal);
+    let pod = observed.contact(genesis).or_else(any_responding).ok_or_else(unavailable)?;
     Admin::new(service, observed, pod).ok_or_else(|| waiting("the operator lacks the admin's credentials"))
 }
 

@@ -14,7 +14,8 @@ use crate::model::problem::Problem;
 /// Returns the names of the Secrets to mount, and one problem for all others.
 pub async fn check<'a>(cluster: &Cluster<'a>) -> Result<(Vec<&'a str>, Option<Problem>), Error> {
     let service = cluster.service;
-    let (mut usable, mut unusable) = (vec![], BTreeSet::new());
+    let mut usable = vec![];
+    let mut unusable = BTreeSet::new();
     let names: BTreeSet<_> = service.destinations.iter().flat_map(Destination::secrets).collect();
     for name in names {
         let secret = cluster.get::<Secret>(name).await?.unwrap_or_default();
@@ -24,8 +25,10 @@ pub async fn check<'a>(cluster: &Cluster<'a>) -> Result<(Vec<&'a str>, Option<Pr
             unusable.insert(name);
         }
     }
-    let held = service.destinations.iter().filter(|it| it.secrets().any(|name| unusable.contains(name)));
-    let held = held.map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ");
+
+    let needs_unusable = |destination: &&Destination| destination.secrets().any(|name| unusable.contains(name));
+    let held = service.destinations.iter().filter(needs_unusable);
+    let held = held.map(|destination| destination.name.as_str()).collect::<Vec<_>>().join(", ");
     // The message does not tell the cases apart, so that it reveals nothing about other people's Secrets.
     let message = format!(
         "the messages to {held} wait for a Secret that is missing, empty or not labelled; create it, and run: kubectl \

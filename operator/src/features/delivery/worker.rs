@@ -53,21 +53,31 @@ pub async fn reconcile(
     run_here: bool,
     obstacles: &mut Vec<Problem>,
 ) -> Result<(), Problem> {
-    let (service, mut desired) = (cluster.service, None);
+    let service = cluster.service;
+    let mut desired = None;
     if !service.destinations.is_empty() && !service.is_stopped() {
         let (secrets, unusable) = secrets::check(cluster).await?;
-        obstacles.extend(unusable);
+        if let Some(problem) = unusable {
+            obstacles.push(problem);
+        }
         match identity(cluster, certificates).await {
             Ok(identity) => desired = Some(build(service, &identity, &secrets)),
             Err(problem) if problem.reason == Reason::ActionFailed => return Err(problem),
             Err(problem) => {
-                obstacles.extend(Some(problem).filter(|problem| !obstacles.contains(problem)));
+                if !obstacles.contains(&problem) {
+                    obstacles.push(problem);
+                }
                 // The running worker may still have good credentials, but must not keep a Secret that lost its label.
-                desired = WORKER.existing(cluster).await?.filter(|it| mounted(it).all(|name| secrets.contains(&name)));
+                let existing = WORKER.existing(cluster).await?;
+                desired = existing.filter(|worker| mounted(worker).all(|name| secrets.contains(&name)));
             }
         }
     }
-    match WORKER.reconcile(cluster, desired.filter(|_| run_here), &report::now()).await? {
+    if !run_here {
+        desired = None;
+    }
+
+    match WORKER.reconcile(cluster, desired, &report::now()).await? {
         Health::Absent | Health::Running => Ok(()),
         Health::Starting => Err(starting()),
         // What keeps the service from answering is the better explanation.
@@ -81,10 +91,13 @@ pub async fn reconcile(
 
 /// Returns the destinations' Secrets that a worker has.
 fn mounted(worker: &Deployment) -> impl Iterator<Item = &str> {
-    let volumes = worker.spec.iter().flat_map(|it| &it.template.spec).flat_map(|pod| pod.volumes.iter().flatten());
-    volumes.filter(|it| it.name.starts_with(SECRET_VOLUME)).filter_map(|it| it.secret.as_ref()?.secret_name.as_deref())
+    let volumes = worker.spec.iter().flat_map(|spec| &spec.template.spec).flat_map(|pod| pod.volumes.iter().flatten());
+    volumes
+        .filter(|volume| volume.name.starts_with(SECRET_VOLUME))
+        .filter_map(|volume| volume.secret.as_ref()?.secret_name.as_deref())
 }
 
+/// Returns the worker's credentials. Fails if they do not exist yet or are not usable.
 async fn identity<'a>(cluster: &Cluster<'a>, certificates: &tls::Secrets) -> Result<Identity<'a>, Problem> {
     let service = cluster.service;
     let certificate = match service.status.tls.as_ref().ok_or_else(starting)?.clients {
@@ -110,7 +123,9 @@ fn build(service: &Service, identity: &Identity<'_>, secrets: &[&str]) -> Deploy
     let mut template = pod.finish(service, labels.clone());
     let annotations = template.metadata.get_or_insert_default().annotations.get_or_insert_default();
     annotations.insert(DESTINATIONS.to_owned(), json!(service.destinations).to_string());
-    annotations.extend(identity.key.map(|key| (KEY.to_owned(), key.to_string())));
+    if let Some(key) = identity.key {
+        annotations.insert(KEY.to_owned(), key.to_string());
+    }
     WORKER.build(service, labels, template)
 }
 
@@ -145,12 +160,13 @@ fn add_supervision(pod: &mut CommandPod) {
     let probe = |path: &str, period: i32| {
         typed(json!({"httpGet": {"path": path, "port": METRICS_PORT}, "periodSeconds": period, "timeoutSeconds": 5}))
     };
-    let container = &mut pod.0.containers[0];
+    let container = &mut pod.spec.containers[0];
     container.ports = typed(json!([{"name": "metrics", "containerPort": METRICS_PORT, "protocol": "TCP"}]));
-    (container.readiness_probe, container.liveness_probe) = (probe("/readyz", 2), probe("/healthz", 10));
+    container.readiness_probe = probe("/readyz", 2);
+    container.liveness_probe = probe("/healthz", 10);
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
         let toleration =
             json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": LOST_NODE_SECONDS});
-        pod.0.tolerations.get_or_insert_default().push(typed(toleration));
+        pod.spec.tolerations.get_or_insert_default().push(typed(toleration));
     }
 }

@@ -27,15 +27,15 @@ pub async fn step(cluster: &Cluster<'_>, observed: &Observed, decision: &Decisio
     let service = cluster.service;
     let has_announced = announce(cluster, observed, decision).await;
     // `status.sites` outlives the field until the Services are gone.
-    if service.site.is_none()
-        && service.status.sites.is_empty()
-        && !service.status.members.iter().any(status::is_remote)
-    {
+    let has_leftovers = !service.status.sites.is_empty() || service.status.members.iter().any(status::is_remote);
+    if service.site.is_none() && !has_leftovers {
         return None;
     }
+
     let failure =
         if decide::owns_objects(service, observed) { services::reconcile(cluster, observed).await.err() } else { None };
-    let is_busy = has_announced || matches!(decision, Decision::Wait(wait) if !wait.is_absence());
+    let is_waiting = matches!(decision, Decision::Wait(wait) if !wait.is_absence());
+    let is_busy = has_announced || is_waiting;
     Some(Progress { failure, now: report::now(), recheck: if is_busy { BUSY } else { STEADY } })
 }
 
@@ -43,15 +43,22 @@ pub async fn step(cluster: &Cluster<'_>, observed: &Observed, decision: &Decisio
 async fn announce(cluster: &Cluster<'_>, observed: &Observed, decision: &Decision) -> bool {
     let Some(statement) = decide::sites::statement(cluster.service, observed, decision) else { return false };
     let mut calls = Vec::new();
-    for (ordinal, _) in observed.sites.statements.range(..REMOTE).filter(|(_, shown)| **shown != statement) {
-        let (Some(link), statement) = (observed.link(*ordinal), statement.clone()) else { continue };
+    // The places below `REMOTE` are the ordinals of the local pods.
+    for (ordinal, shown) in observed.sites.statements.range(..REMOTE) {
+        if *shown == statement {
+            continue;
+        }
+        let Some(link) = observed.link(*ordinal) else { continue };
+        let statement = statement.clone();
         calls.push(async move {
             if let Err(error) = replicas::announce(&link, statement).await {
                 tracing::warn!(%error, address = %link.address, "failed to give a replica the statement of its site");
             }
         });
     }
-    !join_all(calls).await.is_empty()
+    let was_outdated = !calls.is_empty();
+    join_all(calls).await;
+    was_outdated
 }
 
 #[cfg(test)]

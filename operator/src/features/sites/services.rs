@@ -18,10 +18,11 @@ pub async fn reconcile(cluster: &Cluster<'_>, observed: &Observed) -> Result<(),
     let service = cluster.service;
     let wanted = wanted(service, observed);
     let labelled = ListParams::default().labels(&format!("{SITE_OF}={}", service.name));
-    let found = cluster.api::<KubernetesService>().list(&labelled).await;
-    for found in found.map_err(Error::kube("failed to list Services"))? {
+    let listed = cluster.api::<KubernetesService>().list(&labelled).await;
+    for found in listed.map_err(Error::kube("failed to list Services"))? {
         let is_ours = matches!(Ownership::of(service, &found.metadata), Ownership::Ours | Ownership::Orphan);
-        if is_ours && wanted.iter().all(|wanted| wanted.metadata.name != found.metadata.name) {
+        let is_wanted = wanted.iter().any(|wanted| wanted.metadata.name == found.metadata.name);
+        if is_ours && !is_wanted {
             cluster.delete::<KubernetesService>(&found.name_any()).await?;
         }
     }
@@ -33,10 +34,15 @@ pub async fn reconcile(cluster: &Cluster<'_>, observed: &Observed) -> Result<(),
 
 /// Returns the Services that should exist. There are none while a pod would let in callers without a certificate.
 pub(super) fn wanted(service: &Service, observed: &Observed) -> Vec<KubernetesService> {
-    let is_closed = |mode: Option<&TlsMode>| mode.is_some_and(|mode| mode.clients_required && mode.peers_required);
-    let is_safe = observed.tls.template.as_ref().is_none_or(|mode| is_closed(Some(mode)))
-        && observed.tls.pods.values().all(|pod| is_closed(pod.mode.as_ref()) && !pod.is_plaintext());
+    let Some(site) = &service.site else { return Vec::new() };
+    let requires_tls = |mode: &TlsMode| mode.clients_required && mode.peers_required;
+    let template_is_safe = observed.tls.template.as_ref().is_none_or(requires_tls);
+    let pods_are_safe =
+        observed.tls.pods.values().all(|pod| pod.mode.as_ref().is_some_and(requires_tls) && !pod.is_plaintext());
+    if !template_is_safe || !pods_are_safe {
+        return Vec::new();
+    }
     // A stopped site keeps them, because a new load balancer may get another address.
     let pods = if service.is_stopped() { usize::MAX } else { observed.size.unwrap_or(0).max(service.replicas) };
-    service.site.as_ref().filter(|_| is_safe).map(|site| services(service, site, pods)).unwrap_or_default()
+    services(service, site, pods)
 }

@@ -28,10 +28,15 @@ pub struct Progress {
 
 impl Report for Progress {
     fn write(&self, draft: &mut Draft<'_>) {
-        draft.problems.extend(self.failure.clone());
+        if let Some(failure) = &self.failure {
+            draft.problems.push(failure.clone());
+        }
         let service = draft.service;
         let Some(site) = &service.site else {
-            draft.problems.extend(member_without_site(draft));
+            if let Some(problem) = member_without_site(draft) {
+                draft.problems.push(problem);
+            }
+            // The next reconcile retries the deletion of the Services only if the status still has sites.
             if self.failure.is_some() {
                 draft.status.sites.clone_from(&service.status.sites);
             }
@@ -42,29 +47,37 @@ impl Report for Progress {
             self.connection(site, draft);
             self.agreement(site, draft);
             spread(draft);
-            draft.problems.extend(member_without_site(draft));
+            if let Some(problem) = member_without_site(draft) {
+                draft.problems.push(problem);
+            }
         }
     }
 }
 
 impl Progress {
+    /// Sets the condition SitesConnected.
     fn connection(&self, site: &Site, draft: &mut Draft<'_>) {
-        let sites = &draft.observed.sites;
-        let is_missed = |name: &str| {
-            draft.status.sites.iter().any(|it| it.name == name && !it.reachable && (it.voters > 0 || !it.leaving))
-        };
-        let silent = site.others().filter(|(listed, _)| is_missed(&listed.name));
-        let causes = silent.map(|(ListedSite { name, addresses }, places)| match sites.rejected.range(places).next() {
-            Some(_) => format!("site {name} and this one do not accept each other's certificates"),
-            None => format!("no replica of site {name} responds at {}", addresses.join(", ")),
-        });
-        let message = Vec::from_iter(causes).join("; ");
-        if message.is_empty() {
+        // A site that is leaving and has no voters left is not needed any more.
+        let is_missed = |site: &SiteStatus| !site.reachable && (site.voters > 0 || !site.leaving);
+        let mut causes = Vec::new();
+        for (ListedSite { name, addresses }, places) in site.others() {
+            if !draft.status.sites.iter().any(|summary| summary.name == *name && is_missed(summary)) {
+                continue;
+            }
+            let has_rejected = draft.observed.sites.rejected.range(places).next().is_some();
+            if has_rejected {
+                causes.push(format!("site {name} and this one do not accept each other's certificates"));
+            } else {
+                causes.push(format!("no replica of site {name} responds at {}", addresses.join(", ")));
+            }
+        }
+        if causes.is_empty() {
             return draft.list.push(SITES_CONNECTED, true, Reason::SitesConnected, "all sites respond");
         }
-        self.fail(draft, SITES_CONNECTED, Problem { reason: Reason::SiteUnreachable, message });
+        self.fail(draft, SITES_CONNECTED, Problem { reason: Reason::SiteUnreachable, message: causes.join("; ") });
     }
 
+    /// Sets the condition SitesAgree.
     fn agreement(&self, site: &Site, draft: &mut Draft<'_>) {
         let difference = sites::differences(draft.service, draft.observed).next();
         if let Some(Problem { reason, message }) = sites::disagreement(draft.service, draft.observed) {
@@ -88,6 +101,7 @@ impl Progress {
     }
 }
 
+/// Returns true if a member's pod is at another site.
 pub(super) fn is_remote(member: &Member) -> bool {
     member.pod.as_deref().and_then(site_of).is_some()
 }
@@ -97,6 +111,7 @@ fn home<'a>(site: &'a Site, member: &'a Member) -> Option<&'a str> {
     member.pod.as_deref().map(|pod| site_of(pod).unwrap_or(&site.name))
 }
 
+/// Returns `status.sites`. The draft must already have its members.
 fn summaries(site: &Site, Draft { service, observed, status, .. }: &Draft<'_>) -> Vec<SiteStatus> {
     let ready: Vec<usize> = service.recorded.iter().flat_map(|genesis| observed.ready_places(genesis)).collect();
     let primary = sites::primary(service, observed);
@@ -104,11 +119,14 @@ fn summaries(site: &Site, Draft { service, observed, status, .. }: &Draft<'_>) -
         let mut summary = SiteStatus::default();
         summary.name.clone_from(name);
         summary.reachable = observed.everywhere().any(|(place, _)| places.contains(&place));
-        summary.voters = count(status.members.iter().filter(|it| !it.standby && home(site, it) == Some(name)).count());
+        let voters = status.members.iter().filter(|member| !member.standby && home(site, member) == Some(name));
+        summary.voters = count(voters.count());
         summary.ready_voters = count(ready.iter().filter(|place| places.contains(place)).count());
         summary.leaving = sites::wanted(service, observed, places.clone()) == Some(0);
         summary.primary = primary == Some(name);
-        if let (true, AdminKey::Present(secret)) = (*name == site.name, &observed.admin_key) {
+        if *name == site.name
+            && let AdminKey::Present(secret) = &observed.admin_key
+        {
             let ids = observed.claims.values().filter_map(|claim| claim.replica);
             summary.replica_ids = ids.map(|id| id.to_string()).collect();
             summary.client_key = Some(secret.key.public_key().to_string());
@@ -122,8 +140,10 @@ fn summaries(site: &Site, Draft { service, observed, status, .. }: &Draft<'_>) -
 fn spread(Draft { service, status, list, .. }: &mut Draft<'_>) {
     let voters = status.members.iter().filter(|member| !member.standby).count();
     let spare = count(voters.saturating_sub(service.fault_model.quorum(voters)));
+    if spare == 0 {
+        return;
+    }
     match status.sites.iter().find(|site| site.voters > spare) {
-        _ if spare == 0 => {}
         Some(SiteStatus { name, voters: held, .. }) => {
             let message =
                 format!("site {name} holds {held} of the {voters} voters, but the service can lose only {spare}");
@@ -133,13 +153,15 @@ fn spread(Draft { service, status, list, .. }: &mut Draft<'_>) {
     }
 }
 
+/// Reports the first member that belongs to no site of the spec.
 fn member_without_site(Draft { service, status, .. }: &Draft<'_>) -> Option<Problem> {
     let is_orphan = |member: &&Member| match &service.site {
         Some(site) => !site.sites.iter().any(|listed| home(site, member) == Some(&listed.name)),
         None => is_remote(member),
     };
     let Member { slot, pod, .. } = status.members.iter().find(is_orphan)?;
-    let (name, namespace) = (&service.name, &service.namespace);
+    let name = &service.name;
+    let namespace = &service.namespace;
     let message = format!(
         "member r{slot}{} belongs to no listed site; if it will not return, run: kubectl lockstep members remove r{slot} \
          -s {name} -n {namespace}",

@@ -77,9 +77,12 @@ impl Ca {
     /// Reads the Secret.
     pub fn read(secret: &Secret) -> Result<Self, String> {
         let text = |name| entry(secret, name).map(String::from_utf8_lossy);
-        let authority = Authority::from_pem(&text(CERTIFICATE_FILE)?, &text(KEY_FILE)?);
-        let state = serde_json::from_str(&text(STATE_ENTRY)?).map_err(|error| format!("{STATE_ENTRY}: {error}"));
-        Ok(Ca { authority: authority.map_err(|error| error.to_string())?, state: state? })
+        let certificate = text(CERTIFICATE_FILE)?;
+        let key = text(KEY_FILE)?;
+        let state = text(STATE_ENTRY)?;
+        let authority = Authority::from_pem(&certificate, &key).map_err(|error| error.to_string())?;
+        let state = serde_json::from_str(&state).map_err(|error| format!("{STATE_ENTRY}: {error}"))?;
+        Ok(Ca { authority, state })
     }
 
     /// Returns the entries of the Secret for this CA in `state`.
@@ -104,6 +107,7 @@ impl Ca {
 
     /// Returns the chain that the holder of `certificate` should present.
     pub fn chain(&self, certificate: &str) -> Vec<u8> {
-        [certificate, self.state.rotation.as_ref().map_or("", |rotation| &rotation.cross_signed)].concat().into()
+        let cross_signed = self.state.rotation.as_ref().map_or("", |rotation| &rotation.cross_signed);
+        [certificate, cross_signed].concat().into()
     }
 }

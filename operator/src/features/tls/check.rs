@@ -11,7 +11,7 @@ use lockstep_tls::{
 
 use super::plan::Loaded;
 use super::store::{self, Secrets, admin_in_use, bundle_in_use, entry};
-use crate::model::observed::tls::Seen;
+use crate::model::observed::tls::{Seen, TlsMode};
 use crate::model::problem::{Problem, quoted};
 use crate::model::validate::Service;
 
@@ -33,8 +33,13 @@ impl Holder {
     /// Parses a Secret, with the CAs in `bundle` in place of its own.
     fn trusting(secret: &Secret, bundle: Option<&[u8]>) -> Result<Self, String> {
         let file = |name| entry(secret, name).map(<[u8]>::to_vec);
-        let (certificate, key) = (file(CERTIFICATE_FILE)?, file(KEY_FILE)?);
-        let pem = Pem { certificate, key, ca: bundle.map_or_else(|| file(CA_FILE), |pem| Ok(pem.to_vec()))? };
+        let certificate = file(CERTIFICATE_FILE)?;
+        let key = file(KEY_FILE)?;
+        let ca = match bundle {
+            Some(bundle) => bundle.to_vec(),
+            None => file(CA_FILE)?,
+        };
+        let pem = Pem { certificate, key, ca };
         let material = Material::new(&pem).map_err(|error| error.to_string())?;
         Ok(Holder { pem, material })
     }
@@ -48,8 +53,10 @@ impl Holder {
         now: SystemTime,
     ) -> Result<Self, String> {
         let secret = secrets.get(name).ok_or("it does not exist")?;
-        let missing = "the bundle does not exist or is empty";
-        let bundle = bundle.map(|it| store::bundle(secrets, it).ok_or(missing)).transpose()?;
+        let bundle = match bundle {
+            Some(bundle) => Some(store::bundle(secrets, bundle).ok_or("the bundle does not exist or is empty")?),
+            None => None,
+        };
         // The pods mount a bundle without the consent of its owner, so it may hold only what is public.
         if bundle.is_some_and(|pem| String::from_utf8_lossy(pem).contains("PRIVATE KEY-----")) {
             return Err("the bundle contains a private key".to_owned());
@@ -66,6 +73,7 @@ impl Holder {
     /// Returns true if the CA with this certificate has signed the holder's own certificate.
     pub fn is_issued_by(&self, authority: &str, now: SystemTime) -> bool {
         let verifier = Material::new(&Pem { ca: authority.into(), ..self.pem.clone() });
+        // The rest of the chain is left out, or a cross-signed certificate would count for the earlier CA too.
         let own = self.material.chain().get(..1).unwrap_or_default();
         verifier.is_ok_and(|verifier| verifier.verify_caller(Port::Clients, own, now).is_ok())
     }
@@ -77,12 +85,15 @@ impl Holder {
 
     /// Checks that this client and `replica` accept each other. The error names the cause and the remedy.
     pub fn can_call(&self, replica: &Holder, now: SystemTime) -> Result<(), String> {
-        let rejects =
-            |who, whose, error| format!("{who} the {whose} certificate: {}", explain_certificate(&error, CA_FILE));
-        let server = self.material.verify_server(replica.material.chain(), now);
-        server.map_err(|error| rejects("the client rejects", "replicas'", error))?;
-        let client = replica.material.verify_caller(Port::Clients, self.material.chain(), now);
-        client.map(drop).map_err(|error| rejects("the replicas reject", "client's", error))
+        if let Err(error) = self.material.verify_server(replica.material.chain(), now) {
+            let cause = explain_certificate(&error, CA_FILE);
+            return Err(format!("the client rejects the replicas' certificate: {cause}"));
+        }
+        if let Err(error) = replica.material.verify_caller(Port::Clients, self.material.chain(), now) {
+            let cause = explain_certificate(&error, CA_FILE);
+            return Err(format!("the replicas reject the client's certificate: {cause}"));
+        }
+        Ok(())
     }
 }
 
@@ -106,10 +117,11 @@ fn invalid(message: String) -> Unusable {
 }
 
 /// Says that `ca.crt`, which the causes mention, stands for a bundle.
-fn with(bundle: Option<&TrustBundle>) -> String {
+fn bundle_note(bundle: Option<&TrustBundle>) -> String {
     bundle.map(|bundle| format!(" with {bundle} as {CA_FILE}")).unwrap_or_default()
 }
 
+/// Does what [`Holder::usable`] does, with an error for the status.
 fn holder(
     secrets: &Secrets,
     name: &str,
@@ -118,14 +130,25 @@ fn holder(
     now: SystemTime,
 ) -> Result<Holder, Unusable> {
     Holder::usable(secrets, name, bundle, identity, now).map_err(|cause| {
-        invalid(format!("Secret {name} is not usable{}: {}; see docs/reference/tls.md", with(bundle), quoted(&cause)))
+        invalid(format!(
+            "Secret {name} is not usable{}: {}; see docs/reference/tls.md",
+            bundle_note(bundle),
+            quoted(&cause)
+        ))
     })
 }
 
 /// Checks that the client with the Secret `name` and the replicas accept each other.
-fn calls(service: &Service, name: &str, client: &Holder, replica: &Holder, now: SystemTime) -> Result<(), Unusable> {
+fn check_mutual_trust(
+    service: &Service,
+    name: &str,
+    client: &Holder,
+    replica: &Holder,
+    now: SystemTime,
+) -> Result<(), Unusable> {
     client.can_call(replica, now).map_err(|cause| {
-        let (replicas, with) = (&service.tls.replica_secret, with(service.tls.trust_bundle.as_ref()));
+        let replicas = &service.tls.replica_secret;
+        let with = bundle_note(service.tls.trust_bundle.as_ref());
         invalid(format!("the Secrets {replicas} and {name} do not accept each other{with}: {}", quoted(&cause)))
     })
 }
@@ -144,41 +167,50 @@ pub fn admin(service: &Service, secrets: &Secrets, now: SystemTime) -> Result<Ho
 
 /// Checks the delivery worker's certificate, and returns the name of its Secret.
 pub fn worker_certificate<'a>(service: &'a Service, secrets: &Secrets, now: SystemTime) -> Result<&'a str, Problem> {
-    let unnamed = || invalid("the delivery worker needs a certificate; set spec.tls.secrets.delivery".into()).problem;
-    let name = service.tls.delivery_secret.as_ref().ok_or_else(unnamed)?;
+    let Some(name) = &service.tls.delivery_secret else {
+        return Err(invalid("the delivery worker needs a certificate; set spec.tls.secrets.delivery".into()).problem);
+    };
     let worker = holder(secrets, name, bundle_in_use(service), &service.tls.delivery_identity(), now);
-    let worker = worker.map_err(|it| it.problem)?;
+    let worker = worker.map_err(|unusable| unusable.problem)?;
     if worker.material.certificate().common_name != DELIVERY_WORKER {
-        return Err(
-            invalid(format!("the certificate in Secret {name} needs the common name {DELIVERY_WORKER}")).problem
-        );
+        let message = format!("the certificate in Secret {name} needs the common name {DELIVERY_WORKER}");
+        return Err(invalid(message).problem);
     }
+    // An unusable Secret of the replicas is not the worker's problem. The TLS step reports it.
     if let Ok(replica) = replica(service, secrets, now) {
-        calls(service, name, &worker, &replica, now).map_err(|it| it.problem)?;
+        check_mutual_trust(service, name, &worker, &replica, now).map_err(|unusable| unusable.problem)?;
     }
     Ok(name)
 }
 
 /// Checks the Secrets of the replicas and the admin, each by itself, against each other, and against the running pods.
 pub fn secrets(service: &Service, seen: &Seen, secrets: &Secrets, now: SystemTime) -> Result<(), Unusable> {
-    let (settings, identity) = (&service.tls, service.tls.admin_identity());
-    let (replica_name, admin_name) = (&settings.replica_secret, &settings.admin_secret);
+    let settings = &service.tls;
+    let identity = service.tls.admin_identity();
+    let replica_name = &settings.replica_secret;
+    let admin_name = &settings.admin_secret;
     let replica = replica(service, secrets, now)?;
     let admin = admin(service, secrets, now)?;
-    calls(service, admin_name, &admin, &replica, now)?;
+    check_mutual_trust(service, admin_name, &admin, &replica, now)?;
+
     // The admin certificate in use stands for the running pods: it has their CAs, and they accept it. Another bundle
     // alone is always safe, because the pods keep the certificates that have just been checked against it.
-    let running = || seen.pods.values().filter_map(|pod| pod.mode.as_ref());
-    let changes_both =
-        seen.current().is_some_and(|it| it.secret != *replica_name && it.trust_bundle != settings.trust_bundle);
-    let in_use = admin_in_use(service).filter(|name| (*name != admin_name || changes_both) && running().count() > 0);
+    let running: Vec<&TlsMode> = seen.pods.values().filter_map(|pod| pod.mode.as_ref()).collect();
+    let Some(former_name) = admin_in_use(service) else { return Ok(()) };
+    let changes_secret_and_bundle =
+        seen.current().is_some_and(|mode| mode.secret != *replica_name && mode.trust_bundle != settings.trust_bundle);
+    let may_change_ca = former_name != admin_name || changes_secret_and_bundle;
+    if running.is_empty() || !may_change_ca {
+        return Ok(());
+    }
+
     // A bundle counts only once it has been rolled out.
-    let bundle = bundle_in_use(service).filter(|it| running().all(|mode| mode.trust_bundle.as_ref() == Some(*it)));
-    let former = in_use.and_then(|name| holder(secrets, name, bundle, &identity, now).ok());
-    let fits = |former: &Holder| {
-        former.can_call(&replica, now).is_ok() && former.trusts(&admin, now) && admin.trusts(former, now)
-    };
-    if former.is_some_and(|former| !fits(&former)) {
+    let is_rolled_out = |bundle: &&TrustBundle| running.iter().all(|mode| mode.trust_bundle.as_ref() == Some(*bundle));
+    let former_bundle = bundle_in_use(service).filter(is_rolled_out);
+    let Ok(former) = holder(secrets, former_name, former_bundle, &identity, now) else { return Ok(()) };
+    let is_compatible =
+        former.can_call(&replica, now).is_ok() && former.trusts(&admin, now) && admin.trusts(&former, now);
+    if !is_compatible {
         let message = format!(
             "the running replicas have another CA than Secret {replica_name} or {admin_name}, so they keep their \
              certificates; to change the CA, first roll out a spec.tls.trustBundle with both CAs, or set \
@@ -191,32 +223,42 @@ pub fn secrets(service: &Service, seen: &Seen, secrets: &Secrets, now: SystemTim
 
 /// Returns the fingerprints of the CAs in `bundle` that all `size` replicas report as trusted.
 pub fn trusted(secrets: &Secrets, bundle: &TrustBundle, replicas: &[Loaded], size: usize) -> Vec<String> {
-    let pem = store::bundle(secrets, bundle).filter(|_| replicas.len() >= size);
-    let all = pem.and_then(|pem| CertificateInfo::from_pem(CA_FILE, pem).ok()).unwrap_or_default();
-    let fingerprints = all.into_iter().map(|authority| authority.fingerprint);
-    fingerprints.filter(|it| replicas.iter().all(|replica| replica.authorities.contains(it))).collect()
+    if replicas.len() < size {
+        return Vec::new();
+    }
+    let Some(pem) = store::bundle(secrets, bundle) else { return Vec::new() };
+    let authorities = CertificateInfo::from_pem(CA_FILE, pem).unwrap_or_default();
+    let fingerprints = authorities.into_iter().map(|authority| authority.fingerprint);
+    fingerprints
+        .filter(|fingerprint| replicas.iter().all(|replica| replica.authorities.contains(fingerprint)))
+        .collect()
 }
 
+/// Returns the holder's own certificate in the Secret `name`, which is the first of its chain.
 fn certificate(secrets: &Secrets, name: &str) -> Option<CertificateInfo> {
-    CertificateInfo::from_pem(CERTIFICATE_FILE, entry(secrets.get(name)?, CERTIFICATE_FILE).ok()?)
-        .ok()?
-        .into_iter()
-        .next()
+    let pem = entry(secrets.get(name)?, CERTIFICATE_FILE).ok()?;
+    let chain = CertificateInfo::from_pem(CERTIFICATE_FILE, pem).ok()?;
+    chain.into_iter().next()
 }
 
 /// Returns the time at which the first of the service's certificates expires.
 pub fn first_expiry(service: &Service, secrets: &Secrets) -> Option<SystemTime> {
     let certificates = service.tls.holder_secrets().filter_map(|name| certificate(secrets, name));
-    let is_ours = |it: &CertificateInfo| it.identity().is_ok_and(|identity| identity.service == service.tls.service);
+    let is_ours = |certificate: &CertificateInfo| {
+        certificate.identity().is_ok_and(|identity| identity.service == service.tls.service)
+    };
     certificates.filter(is_ours).map(|certificate| certificate.not_after).min()
 }
 
 /// Reports a certificate of the user that should have been renewed by now.
 pub fn expiring(service: &Service, secrets: &Secrets, now: SystemTime) -> Option<Problem> {
+    if service.tls.is_issuer {
+        return None;
+    }
     let is_due = |name: &&String| {
-        certificate(secrets, name).is_some_and(|it| it.check_time(now).is_ok() && is_expiring(&it, now))
+        certificate(secrets, name).is_some_and(|found| found.check_time(now).is_ok() && is_expiring(&found, now))
     };
-    let name = service.tls.holder_secrets().filter(|_| !service.tls.is_issuer).find(is_due)?;
+    let name = service.tls.holder_secrets().find(is_due)?;
     let message = format!("the certificate in Secret {name} is in the last tenth of its lifetime; renew it");
     Some(Problem { reason: Reason::CertificateExpiring, message })
 }

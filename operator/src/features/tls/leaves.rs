@@ -29,15 +29,21 @@ pub fn leaves(service: &Service) -> (Vec<Leaf>, Vec<String>) {
         Leaf { hosts, ..leaf(&settings.replica_secret, &service.name, settings.replica_identity()) },
         leaf(&settings.admin_secret, &service.name, settings.admin_identity()),
     ];
-    leaves.extend(settings.delivery_secret.iter().map(|it| leaf(it, DELIVERY_WORKER, settings.delivery_identity())));
+    if let Some(secret) = &settings.delivery_secret {
+        leaves.push(leaf(secret, DELIVERY_WORKER, settings.delivery_identity()));
+    }
+
     let reserved =
         [settings.ca_secret.clone(), service.token_name(), service.admin_key_name(), service.delivery_key_name()];
     let mut invalid = vec![];
     for entry in &settings.clients {
         let name = &entry.secret_name;
         let is_used = reserved.contains(name) || leaves.iter().any(|leaf| leaf.secret == *name);
+        if is_used {
+            invalid.push(format!("the service uses the name {name} for another Secret; change it"));
+            continue;
+        }
         match grant(entry) {
-            _ if is_used => invalid.push(format!("the service uses the name {name} for another Secret; change it")),
             Ok(grant) => leaves.push(leaf(name, name, Identity::client(settings.service.clone(), grant))),
             Err(error) => invalid.push(format!("{name}: {error}")),
         }

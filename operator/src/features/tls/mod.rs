@@ -27,6 +27,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use lockstep_api::reason::Reason;
 use lockstep_api::resource::{ReplicatedService, TlsLevel, TlsStatus};
+use lockstep_client::StatusReport;
 
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
@@ -65,9 +66,15 @@ impl Report for Step {
             Some(Block::Problem(problem)) => Some(problem),
             Some(Block::Former(_) | Block::Untried(_) | Block::TrialFailed(_)) | None => None,
         };
-        let unreported = blocking.filter(|_| !matches!(draft.decision, Decision::Refuse(Refusal::Tls(_))));
+        // A refusal already puts the blocking problem into the status.
+        let is_refused = matches!(draft.decision, Decision::Refuse(Refusal::Tls(_)));
+        if let Some(problem) = blocking
+            && !is_refused
+        {
+            draft.problems.push(problem.clone());
+        }
         let others = self.problems.iter().filter(|problem| Some(*problem) != blocking);
-        draft.problems.extend(unreported.into_iter().chain(others).cloned());
+        draft.problems.extend(others.cloned());
     }
 }
 
@@ -88,7 +95,10 @@ pub async fn step(
     if !is_enabled(service, &observed.tls) {
         return Ok(Step { status: mode::levels(service, &observed.tls, None), ..Step::default() });
     }
-    let (seen, replicas, now) = (&observed.tls, loaded(service, observed), SystemTime::now());
+
+    let seen = &observed.tls;
+    let replicas = loaded(service, observed);
+    let now = SystemTime::now();
     let known = store.verified.take();
     let plan = match known.as_ref().and_then(|known| known.plan(service, seen, &replicas, now)) {
         Some(plan) => plan,
@@ -98,7 +108,8 @@ pub async fn step(
     let verified =
         if plan.is_verified { known } else { Verified::new(service, store.secrets(), seen, replicas, &plan, now) };
     let step = assess(service, observed, store.secrets(), plan, SystemTime::now());
-    store.verified = verified.filter(|_| step.hold.is_none());
+
+    store.verified = if step.hold.is_none() { verified } else { None };
     let all_respond = observed.pods.values().all(|pod| pod.replica.is_some());
     store.set_steady(all_respond && step.hold.is_none() && step.problems.is_empty());
     Ok(step)
@@ -114,57 +125,80 @@ fn loaded(service: &Service, observed: &Observed) -> Vec<Loaded> {
     .collect()
 }
 
+/// Checks the Secrets that `plan` has left, and derives the mode, the status and the hold from the result.
 fn assess(service: &Service, observed: &Observed, secrets: &Secrets, plan: Plan, now: SystemTime) -> Step {
     let seen = &observed.tls;
-    let unusable = || {
-        let found = check::secrets(service, seen, secrets, now).err()?;
-        // If the operator failed to issue a certificate, that failure is the cause.
-        Some(Block::Problem(plan.problems.first().filter(|_| !found.is_switch).cloned().unwrap_or(found.problem)))
-    };
-    let block = if plan.is_verified { None } else { plan.block.clone().or_else(unusable) };
-    let mode = if block.is_some() { seen.current() } else { Some(mode::next(service, observed)) };
-    let is_mounted = mode
-        .as_ref()
-        .is_some_and(|it| it.secret == service.tls.replica_secret && it.trust_bundle == service.tls.trust_bundle);
+    let block = find_block(service, seen, secrets, &plan, now);
+    let is_blocked = block.is_some();
+    let mode = if is_blocked { seen.current() } else { Some(mode::next(service, observed)) };
     let not_after = check::first_expiry(service, secrets);
 
     let before = service.status.tls.clone().unwrap_or_default();
-    let status = mode::levels(service, seen, mode.as_ref()).map(|mut status| {
+    let mut status = mode::levels(service, seen, mode.as_ref());
+    if let Some(status) = &mut status {
         if status.clients != TlsLevel::Plaintext {
-            (status.admin_secret, status.trust_bundle) = match before.admin_secret.filter(|_| block.is_some()) {
-                Some(admin) => (Some(admin), before.trust_bundle),
+            (status.admin_secret, status.trust_bundle) = match before.admin_secret {
+                // The pods keep their certificates, so the admin keeps the one that works with them.
+                Some(admin) if is_blocked => (Some(admin), before.trust_bundle),
                 // Backup pods mount this Secret, so it must not be that of another service.
-                None if block.is_some() && check::admin(service, secrets, now).is_err() => (None, None),
-                None => (Some(service.tls.admin_secret.clone()), service.tls.trust_bundle.clone()),
+                None if is_blocked && check::admin(service, secrets, now).is_err() => (None, None),
+                _ => (Some(service.tls.admin_secret.clone()), service.tls.trust_bundle.clone()),
             };
         }
         if let Some(bundle) = &status.trust_bundle {
             status.trusted = check::trusted(secrets, bundle, &loaded(service, observed), observed.size.unwrap_or(0));
         }
         status.not_after = not_after.and_then(|time| Timestamp::try_from(time).ok()).map(Time);
-        status.ca_generation = plan.generation.or(before.ca_generation).filter(|_| service.tls.is_issuer);
+        status.ca_generation = if service.tls.is_issuer { plan.generation.or(before.ca_generation) } else { None };
         status.rotation = plan.rotation;
-        status
-    });
+    }
+
     let mut problems = plan.problems;
-    problems.extend(check::expiring(service, secrets, now));
+    if let Some(problem) = check::expiring(service, secrets, now) {
+        problems.push(problem);
+    }
     problems.extend(rejections(service, observed));
-    let prevents_restarts = block.is_some() && is_mounted && check::replica(service, secrets, now).is_err();
+
+    // A restart is at risk only if the template mounts the very Secret that has failed its check.
+    let mounts_spec_secret = mode
+        .as_ref()
+        .is_some_and(|mode| mode.secret == service.tls.replica_secret && mode.trust_bundle == service.tls.trust_bundle);
+    let prevents_restarts = is_blocked && mounts_spec_secret && check::replica(service, secrets, now).is_err();
     let cause = block.or_else(|| unsupported(service, seen).map(Block::Problem));
-    Step { hold: cause.map(|cause| Hold { cause, prevents_restarts }), mode, status, not_after, problems }
+    let hold = cause.map(|cause| Hold { cause, prevents_restarts });
+    Step { hold, mode, status, not_after, problems }
+}
+
+/// Returns why the pod template cannot get the Secrets of the spec, if it cannot.
+fn find_block(service: &Service, seen: &Seen, secrets: &Secrets, plan: &Plan, now: SystemTime) -> Option<Block> {
+    if plan.is_verified {
+        return None;
+    }
+    if plan.block.is_some() {
+        return plan.block.clone();
+    }
+    let Err(unusable) = check::secrets(service, seen, secrets, now) else { return None };
+    match plan.problems.first() {
+        // If the operator failed to issue a certificate, that failure is the cause.
+        Some(failure) if !unusable.is_switch => Some(Block::Problem(failure.clone())),
+        _ => Some(Block::Problem(unusable.problem)),
+    }
 }
 
 /// Reports pods that ignore their certificates although the spec requires TLS.
 fn unsupported(service: &Service, seen: &Seen) -> Option<Problem> {
     let settings = &service.tls;
+    let is_required = settings.is_explicit && (settings.clients_required || settings.peers_required);
+    if !is_required {
+        return None;
+    }
     let (ordinal, _) = seen.pods.iter().find(|(_, pod)| pod.mode.is_some() && pod.contact == Contact::Plaintext)?;
     let message = format!(
         "the image of pod {} does not support TLS; upgrade spec.image, or set spec.tls.clients and spec.tls.peers to \
          Optional",
         service.pod_name(*ordinal)
     );
-    let is_required = settings.is_explicit && (settings.clients_required || settings.peers_required);
-    is_required.then_some(Problem { reason: Reason::TlsUnsupported, message })
+    Some(Problem { reason: Reason::TlsUnsupported, message })
 }
 
 /// Reports the first pod with which TLS fails, and the first that cannot load its files. A replica's own text stays
@@ -191,12 +225,14 @@ fn rejections(service: &Service, observed: &Observed) -> Vec<Problem> {
             Contact::Unknown | Contact::NoHandshake | Contact::Tls | Contact::Plaintext => None,
         }
     });
-    let stale = observed.details.reports.iter().find_map(|(ordinal, report)| {
+
+    let has_reload_error = |report: &StatusReport| report.tls.as_ref().is_some_and(|tls| !tls.reload_error.is_empty());
+    let stale_pod = observed.details.reports.iter().find(|(_, report)| has_reload_error(report));
+    let stale = stale_pod.map(|(ordinal, _)| {
         let name = service.pod_name(*ordinal);
         let message =
             format!("pod {name} cannot load its new certificate and keeps the old one; its log has the cause");
-        (!report.tls.as_ref()?.reload_error.is_empty())
-            .then_some(Problem { reason: Reason::CertificateRejected, message })
+        Problem { reason: Reason::CertificateRejected, message }
     });
     failed.into_iter().chain(stale).collect()
 }

@@ -20,7 +20,8 @@ pub fn is_enabled(service: &Service, seen: &Seen) -> bool {
 
 /// Returns the mode of the next pod template.
 pub fn next(service: &Service, observed: &Observed) -> TlsMode {
-    let (settings, seen) = (&service.tls, &observed.tls);
+    let settings = &service.tls;
+    let seen = &observed.tls;
     let is_byzantine = service.fault_model == FaultModel::Byzantine;
     // Pods are also absent for a moment during a rollout, which proves nothing about their image.
     let starts_afresh = !seen.has_set || (observed.size == Some(0) && settings.is_explicit);
@@ -29,18 +30,23 @@ pub fn next(service: &Service, observed: &Observed) -> TlsMode {
     } else {
         seen.pods.len() >= observed.size.unwrap_or(0) && seen.pods.values().all(|pod| speaks_tls(service, pod))
     };
-    let (clients, peers) = seen.current().map_or((false, false), |mode| (mode.clients_required, mode.peers_required));
+
+    // A port that requires TLS already goes on doing so, even while a pod does not respond.
+    let current = seen.current();
+    let keeps_clients = current.as_ref().is_some_and(|mode| mode.clients_required);
+    let required_peers = current.as_ref().is_some_and(|mode| mode.peers_required);
     // An old image ignores the mode. The template becomes optional, so that its upgrade can mix both images.
-    let keeps_peers = peers && !seen.pods.values().any(PodTls::is_plaintext);
+    let keeps_peers = required_peers && !seen.pods.values().any(PodTls::is_plaintext);
     TlsMode {
         secret: settings.replica_secret.clone(),
         trust_bundle: settings.trust_bundle.clone(),
-        clients_required: settings.clients_required && (all_speak_tls || clients),
+        clients_required: settings.clients_required && (all_speak_tls || keeps_clients),
         peers_required: is_byzantine || (settings.peers_required && (all_speak_tls || keeps_peers)),
     }
 }
 
-/// Every release with the Byzantine model supports TLS, and a faulty replica must not hold up the change by silence.
+/// Returns true if a pod is known to use its certificates. Every release with the Byzantine model supports TLS, and a
+/// faulty replica must not hold up the change by silence.
 fn speaks_tls(service: &Service, pod: &PodTls) -> bool {
     pod.mode.is_some() && (pod.contact == Contact::Tls || service.fault_model == FaultModel::Byzantine)
 }
@@ -70,12 +76,20 @@ fn lowest(
     if seen.pods.values().any(PodTls::is_plaintext) || (template.is_none() && seen.has_set) {
         return Some(TlsLevel::Plaintext);
     }
-    let of = |mode: &TlsMode| if is_required(mode) { TlsLevel::Required } else { TlsLevel::Optional };
-    let is_proven = |pod: &PodTls| speaks_tls(service, pod);
-    let assumed = before.or(seen.pods.values().any(is_proven).then_some(TlsLevel::Required));
-    let level = |pod: &PodTls| {
-        let own = of(pod.mode.as_ref()?);
-        if is_proven(pod) { Some(own) } else { assumed.map(|assumed| assumed.min(own)) }
-    };
-    seen.pods.values().map(level).min().unwrap_or(before.map(|before| before.min(template.map_or(before, of))))
+    let level_of = |mode: &TlsMode| if is_required(mode) { TlsLevel::Required } else { TlsLevel::Optional };
+    if seen.pods.is_empty() {
+        // Without pods, the template can only lower the last level.
+        let before = before?;
+        return Some(template.map_or(before, |template| before.min(level_of(template))));
+    }
+
+    // A pod that has not shown TLS is capped at the last level. Without one, another pod must have shown TLS.
+    let any_speaks_tls = seen.pods.values().any(|pod| speaks_tls(service, pod));
+    let cap = before.or(any_speaks_tls.then_some(TlsLevel::Required));
+    let mut levels = Vec::new();
+    for pod in seen.pods.values() {
+        let own = level_of(pod.mode.as_ref()?);
+        levels.push(if speaks_tls(service, pod) { own } else { cap?.min(own) });
+    }
+    levels.into_iter().min()
 }

@@ -101,20 +101,33 @@ impl Store {
     /// Reads the Secrets if that is due, and returns the certificate for the operator's calls.
     pub async fn refresh(&mut self, context: &Context, service: &Service) -> Result<Option<Certificates>, Error> {
         let interval = if self.is_steady { STEADY_READ_INTERVAL } else { READ_INTERVAL };
+        let is_read_due = match self.read {
+            Some((time, generation)) => generation != service.generation || time.elapsed() >= interval,
+            None => true,
+        };
         self.is_fresh = false;
-        if self.read.is_none_or(|(time, generation)| generation != service.generation || time.elapsed() >= interval) {
+        if is_read_due {
             self.read(context, service).await?;
         }
-        let (identity, now) = (service.tls.admin_identity(), SystemTime::now());
+
+        let now = SystemTime::now();
         if self.is_admin_current && self.verified.as_ref().is_some_and(|verified| verified.covers(service, now)) {
             return Ok(self.admin.clone());
         }
-        (self.is_admin_current, self.verified) = (true, None);
+        self.is_admin_current = true;
+        self.verified = None;
+
+        // The Secret in use comes before that of the spec, because it works with the running pods.
+        let identity = service.tls.admin_identity();
         let usable =
             |name, bundle: Option<&TrustBundle>| Holder::usable(&self.secrets, name, bundle, &identity, now).ok();
-        let holder = admin_in_use(service).and_then(|name| usable(name, bundle_in_use(service)));
-        let holder = holder.or_else(|| usable(&service.tls.admin_secret, service.tls.trust_bundle.as_ref()));
-        self.admin = holder.and_then(|holder| Certificates::from_pem(holder.pem).ok()).or(self.admin.take());
+        let in_use = admin_in_use(service).and_then(|name| usable(name, bundle_in_use(service)));
+        let holder = in_use.or_else(|| usable(&service.tls.admin_secret, service.tls.trust_bundle.as_ref()));
+        if let Some(holder) = holder
+            && let Ok(certificates) = Certificates::from_pem(holder.pem)
+        {
+            self.admin = Some(certificates);
+        }
         Ok(self.admin.clone())
     }
 
@@ -128,24 +141,34 @@ impl Store {
         self.is_steady = is_steady;
     }
 
+    /// Replaces the cache with the Secrets and bundles that the spec names, and those that are still in use.
     async fn read(&mut self, context: &Context, service: &Service) -> Result<(), Error> {
         let ca = service.tls.is_issuer.then_some(&service.tls.ca_secret);
         let names: BTreeSet<&String> = service.tls.holder_secrets().chain(ca).chain(admin_in_use(service)).collect();
         let mut secrets = Secrets::new();
         for names in Vec::from_iter(names).chunks(CONCURRENT_READS) {
             let found = try_join_all(names.iter().map(|name| read::secret(context, service, name))).await?;
-            for (name, mut secret) in names.iter().zip(found).filter_map(|(name, secret)| Some((*name, *secret?))) {
+            for (name, secret) in names.iter().zip(found) {
+                let Some(mut secret) = secret else { continue };
                 secret.metadata.managed_fields = None;
-                secrets.insert(name.clone(), secret);
+                secrets.insert((*name).clone(), *secret);
             }
         }
         let mut bundles = Vec::from_iter(service.tls.trust_bundle.iter().chain(bundle_in_use(service)));
         bundles.dedup();
         for bundle in bundles {
-            secrets.extend(read_bundle(context, service, bundle).await?.map(|pem| bundle_entry(bundle, pem)));
+            if let Some(pem) = read_bundle(context, service, bundle).await? {
+                let (name, secret) = bundle_entry(bundle, pem);
+                secrets.insert(name, secret);
+            }
         }
-        self.is_admin_current &= self.secrets == secrets;
-        (self.secrets, self.read, self.is_fresh) = (secrets, Some((Instant::now(), service.generation)), true);
+
+        if self.secrets != secrets {
+            self.is_admin_current = false;
+        }
+        self.secrets = secrets;
+        self.read = Some((Instant::now(), service.generation));
+        self.is_fresh = true;
         Ok(())
     }
 
@@ -160,6 +183,7 @@ impl Store {
     ) -> Result<Plan, Error> {
         let next = |secrets: &Secrets| plan(service, secrets, replicas, SystemTime::now());
         let mut plan = next(&self.secrets);
+        // The cache is good enough to find that nothing is needed, but not to write from.
         if !plan.writes.is_empty() && !self.is_fresh {
             self.read(context, service).await?;
             plan = next(&self.secrets);
@@ -171,10 +195,8 @@ impl Store {
             let failure = self.write_all(context, resource, service, &plan.writes).await?;
             plan = next(&self.secrets);
             if let Some(failure) = failure {
-                plan.problems.insert(
-                    0,
-                    Problem { reason: Reason::ActionFailed, message: problem::quoted(&failure.to_string()) },
-                );
+                let message = problem::quoted(&failure.to_string());
+                plan.problems.insert(0, Problem { reason: Reason::ActionFailed, message });
                 break;
             }
         }
@@ -189,7 +211,9 @@ impl Store {
         service: &Service,
         writes: &[Write],
     ) -> Result<Option<Error>, Error> {
-        let (mut failure, mut holders) = (None, vec![]);
+        debug_assert!(self.is_fresh, "a reconcile must read the Secrets before it writes one");
+        let mut failure = None;
+        let mut holders = vec![];
         for write in writes {
             match (self.write(context, service, write).await, write.change) {
                 (Ok(()), Some(change)) => {
@@ -198,6 +222,7 @@ impl Store {
                 }
                 (Ok(()), None) => holders.push(write.secret.as_str()),
                 (Err(error), _) => {
+                    // The cache may differ from the cluster, so the next reconcile reads again.
                     self.read = None;
                     if error.is_conflict() {
                         return Err(error);
@@ -216,7 +241,8 @@ impl Store {
     /// Fails with a conflict if the Secret has been created or changed since it was read.
     async fn write(&mut self, context: &Context, service: &Service, write: &Write) -> Result<(), Error> {
         let api: Api<Secret> = Api::namespaced(context.client.clone(), &service.namespace);
-        let (name, field_manager) = (&write.secret, Some(MANAGER.to_owned()));
+        let name = &write.secret;
+        let field_manager = Some(MANAGER.to_owned());
         let mut secret = written(service, self.secrets.get(name), write);
         context.metrics.count_write(Kind::Secret);
         let stored = if self.secrets.contains_key(name) {

@@ -43,9 +43,10 @@ impl Verified {
         }
         let files = secrets.values().flat_map(|secret| [CERTIFICATE_FILE, CA_FILE].map(|file| entry(secret, file)));
         let certificates = files.filter_map(|pem| CertificateInfo::from_pem(CA_FILE, pem.ok()?).ok()).flatten();
-        let end =
-            certificates.flat_map(|it| [renewal(&it), it.not_after]).filter(|time| *time + PRECISION > now).min()?;
-        let (settings, status) = (service.tls.clone(), service.status.tls.clone());
+        let deadlines = certificates.flat_map(|certificate| [renewal(&certificate), certificate.not_after]);
+        let end = deadlines.filter(|time| *time + PRECISION > now).min()?;
+        let settings = service.tls.clone();
+        let status = service.status.tls.clone();
         Some(Verified { settings, status, seen: seen.clone(), replicas, period: now..end, generation: plan.generation })
     }
 

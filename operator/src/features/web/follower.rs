@@ -15,14 +15,14 @@ const FIRST_RETRY: Duration = Duration::from_secs(2);
 
 /// How often and how long a follower fetches.
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
+pub struct Timing {
     pub interval: Duration,
     pub timeout: Duration,
 }
 
-impl Default for Pace {
+impl Default for Timing {
     fn default() -> Self {
-        Pace { interval: INTERVAL, timeout: TIMEOUT }
+        Timing { interval: INTERVAL, timeout: TIMEOUT }
     }
 }
 
@@ -44,24 +44,27 @@ pub struct Follower {
 }
 
 impl Follower {
-    pub fn start(Cluster { context, service }: &Cluster<'_>, source: Source, pace: Pace) -> Self {
-        let (api, slots, namespace) = (context.client.clone(), context.fetch_slots.clone(), service.namespace.clone());
-        let ((sender, latest), followed) = (watch::channel(Latest::default()), source.clone());
+    pub fn start(Cluster { context, service }: &Cluster<'_>, source: Source, timing: Timing) -> Self {
+        let api = context.client.clone();
+        let slots = context.fetch_slots.clone();
+        let namespace = service.namespace.clone();
+        let (sender, latest) = watch::channel(Latest::default());
+        let followed = source.clone();
         let task = tokio::spawn(async move {
             let mut retry = FIRST_RETRY;
             loop {
                 let slot = slots.acquire_for_keys(followed == Source::Cluster).await;
-                let result = tokio::time::timeout(pace.timeout, followed.fetch(&api, &namespace)).await;
+                let result = tokio::time::timeout(timing.timeout, followed.fetch(&api, &namespace)).await;
                 drop(slot);
                 let delay = match result.unwrap_or_else(|_| Err("the provider did not respond in time".to_owned())) {
                     Ok(keys) => {
                         sender.send_replace(Latest { keys: Some(keys), problem: None });
                         retry = FIRST_RETRY;
-                        pace.interval
+                        timing.interval
                     }
                     Err(problem) => {
                         sender.send_modify(|latest| latest.problem = Some(problem));
-                        let delay = retry.min(pace.interval);
+                        let delay = retry.min(timing.interval);
                         retry = delay * 2;
                         delay
                     }

@@ -26,7 +26,7 @@ use crate::model::drift;
 use crate::model::object::{Ownership, annotation};
 use crate::model::observed::{Details, Observed};
 use crate::model::problem::Problem;
-use follower::{Follower, Pace};
+use follower::{Follower, Timing};
 use provider::Source;
 
 /// The longest time for which fetched keys wait for a reconcile.
@@ -47,7 +47,7 @@ const RELEASES_WITHOUT_PORT: [&str; 3] = ["0.1.0", "0.1.1", "0.1.2"];
 pub struct Web {
     /// One for each issuer of the spec, in its order.
     followers: Vec<Follower>,
-    pace: Pace,
+    timing: Timing,
     /// True if the last step wrote the ConfigMap.
     has_written: bool,
 }
@@ -86,20 +86,29 @@ impl Report for Progress {
             }
             Progress::Removing(failure) => {
                 status.web = Some(WebStatus::default());
-                problems.extend(failure.clone());
+                if let Some(failure) = failure {
+                    problems.push(failure.clone());
+                }
             }
             Progress::Wanted { issuers, gaps, failure, .. } => {
                 status.web.get_or_insert_default().issuers.clone_from(issuers);
                 // An issuer's outage is not one of the service, so only the objects count for Ready.
-                problems.extend(failure.clone());
+                if let Some(failure) = failure {
+                    problems.push(failure.clone());
+                }
                 let mut all: Vec<&Problem> = failure.iter().chain(gaps).collect();
-                all.sort_by_key(|it| (it.reason.remedy().is_none(), it.reason == Reason::IssuerKeysStale));
+                // `false` sorts first, so a problem with a remedy comes first and gives the condition its reason.
+                all.sort_by_key(|problem| {
+                    (problem.reason.remedy().is_none(), problem.reason == Reason::IssuerKeysStale)
+                });
                 let Some((first, others)) = all.split_first() else {
                     let message = format!("ConfigMap {} has the current settings and keys", service.web_name());
                     return list.push(WEB_CONFIGURED, true, Reason::KeysCurrent, &message);
                 };
                 list.push(WEB_CONFIGURED, false, first.reason, &first.message);
-                others.iter().for_each(|other| list.amend(WEB_CONFIGURED, None, &other.message));
+                for other in others {
+                    list.amend(WEB_CONFIGURED, None, &other.message);
+                }
             }
         }
     }
@@ -109,7 +118,13 @@ impl Web {
     /// Returns the delay after which the service should be reconciled again.
     pub fn recheck(&self) -> Option<Duration> {
         let is_busy = self.has_written || self.followers.iter().any(Follower::is_pending);
-        is_busy.then_some(SOON).or((!self.followers.is_empty()).then_some(COLLECT_INTERVAL))
+        if is_busy {
+            Some(SOON)
+        } else if self.followers.is_empty() {
+            None
+        } else {
+            Some(COLLECT_INTERVAL)
+        }
     }
 
     /// Creates, updates or deletes the objects. Returns `None` if the spec has no web port and nothing is left of one.
@@ -121,18 +136,24 @@ impl Web {
             if service.status.web.is_none() && !is_mounted(observed) {
                 return None;
             }
-            let result = self.remove(cluster, observed).await;
-            return (result != Ok(true)).then(|| Progress::Removing(result.err()));
+            return match self.remove(cluster, observed).await {
+                Ok(true) => None,
+                Ok(false) => Some(Progress::Removing(None)),
+                Err(failure) => Some(Progress::Removing(Some(failure))),
+            };
         };
+
         self.follow(cluster, spec);
         Some(match self.write_file(cluster, observed, spec).await {
             Ok(plan::Plan { issuers, mut problems, .. }) => {
-                let failure = if service.has_web_port() {
-                    cluster.keep_service(*build::web::service(service), FIELD).await.err()
-                } else {
-                    None
-                };
-                problems.extend(missing_port(observed).filter(|_| service.has_web_port()));
+                // In the Byzantine model, a gateway uses the file, and the replicas have no web port.
+                let mut failure = None;
+                if service.has_web_port() {
+                    failure = cluster.keep_service(*build::web::service(service), FIELD).await.err();
+                    if let Some(problem) = missing_port(observed) {
+                        problems.push(problem);
+                    }
+                }
                 Progress::Wanted { issuers, gaps: problems, failure, is_withheld: false }
             }
             Err(failure) => Progress::Wanted {
@@ -148,11 +169,15 @@ impl Web {
     fn follow(&mut self, cluster: &Cluster<'_>, spec: &WebSettings) {
         let mut earlier = std::mem::take(&mut self.followers);
         for source in spec.issuers.iter().map(Source::of) {
-            let running = earlier.iter().position(|it| it.source == source).map(|index| earlier.swap_remove(index));
-            self.followers.push(running.unwrap_or_else(|| Follower::start(cluster, source, self.pace)));
+            let follower = match earlier.iter().position(|follower| follower.source == source) {
+                Some(index) => earlier.swap_remove(index),
+                None => Follower::start(cluster, source, self.timing),
+            };
+            self.followers.push(follower);
         }
     }
 
+    /// Plans the ConfigMap with the latest keys, and stores it.
     async fn write_file(
         &mut self,
         cluster: &Cluster<'_>,
@@ -161,6 +186,7 @@ impl Web {
     ) -> Result<plan::Plan, Problem> {
         let found = cluster.claim::<ConfigMap>(&cluster.service.web_name(), FIELD).await?;
         let latest: Vec<_> = self.followers.iter().map(Follower::latest).collect();
+        debug_assert_eq!(latest.len(), spec.issuers.len(), "each issuer of the spec must have a follower");
         let plan = plan::plan(cluster.service, spec, &latest, found.as_ref());
         self.store(cluster, observed, &plan.config_map, found.as_ref()).await?;
         Ok(plan)
@@ -175,7 +201,8 @@ impl Web {
         found: Option<&ConfigMap>,
     ) -> Result<(), Problem> {
         if found.is_some_and(|found| is_ours(cluster, found) && plan::is_current(wanted, found)) {
-            refresh_volumes(cluster, observed, &drift::hash(&json!(plan::file(wanted)))).await;
+            let file_hash = drift::hash(&json!(plan::file(wanted)));
+            refresh_volumes(cluster, observed, &file_hash).await;
         } else {
             cluster.apply(wanted).await?;
             self.has_written = true;
@@ -186,8 +213,10 @@ impl Web {
     /// Deletes the objects, and returns true once both are gone. Pods that still mount the ConfigMap get a file without
     /// issuers, because their rollout may take long.
     async fn remove(&mut self, cluster: &Cluster<'_>, observed: &Observed) -> Result<bool, Problem> {
-        let (service, name) = (cluster.service, cluster.service.web_name());
-        let (found, is_mounted) = (own::<ConfigMap>(cluster).await?, is_mounted(observed));
+        let service = cluster.service;
+        let name = service.web_name();
+        let found = own::<ConfigMap>(cluster).await?;
+        let is_mounted = is_mounted(observed);
         match &found {
             Some(found) if is_mounted => {
                 let empty = plan::plan(service, &WebSettings::default(), &[], None).config_map;
@@ -206,17 +235,16 @@ impl Web {
 /// Names a pod that does not serve the port. The Service selects it all the same.
 fn missing_port(observed: &Observed) -> Option<Problem> {
     let Details { pods, reports, .. } = &observed.details;
-    let too_old = pods.iter().find_map(|(ordinal, pod)| {
-        let release = &reports.get(ordinal)?.status.version;
-        let message = format!("{} runs release {release}, which has no web port", pod.name_any());
-        RELEASES_WITHOUT_PORT
-            .contains(&release.as_str())
-            .then_some(Problem { reason: Reason::WebPortUnsupported, message })
-    });
-    too_old.or_else(|| {
-        let pod = pods.values().find(|pod| !pod.spec.as_ref().is_some_and(build::web::is_mounted))?;
-        Some(Problem { reason: Reason::Rolling, message: format!("{} gets the web port in a rollout", pod.name_any()) })
-    })
+    for (ordinal, pod) in pods {
+        let Some(report) = reports.get(ordinal) else { continue };
+        let release = &report.status.version;
+        if RELEASES_WITHOUT_PORT.contains(&release.as_str()) {
+            let message = format!("{} runs release {release}, which has no web port", pod.name_any());
+            return Some(Problem { reason: Reason::WebPortUnsupported, message });
+        }
+    }
+    let pod = pods.values().find(|pod| !pod.spec.as_ref().is_some_and(build::web::is_mounted))?;
+    Some(Problem { reason: Reason::Rolling, message: format!("{} gets the web port in a rollout", pod.name_any()) })
 }
 
 fn is_in_template(observed: &Observed) -> bool {
@@ -230,6 +258,7 @@ fn mounting_pods(observed: &Observed) -> impl Iterator<Item = &Pod> {
     observed.details.pods.values().filter(|pod| pod.spec.as_ref().is_some_and(build::web::is_mounted))
 }
 
+/// Returns true if the pod template or any pod still needs the ConfigMap.
 fn is_mounted(observed: &Observed) -> bool {
     is_in_template(observed) || mounting_pods(observed).next().is_some()
 }
@@ -239,9 +268,8 @@ async fn refresh_volumes(cluster: &Cluster<'_>, observed: &Observed, hash: &str)
     let is_due =
         |pod: &&Pod| pod.metadata.deletion_timestamp.is_none() && annotation(&pod.metadata, FILE_HASH) != Some(hash);
     for pod in mounting_pods(observed).filter(is_due) {
-        if let Err(error) =
-            cluster.patch_metadata::<Pod>(&pod.name_any(), json!({"annotations": {FILE_HASH: hash}})).await
-        {
+        let metadata = json!({"annotations": {FILE_HASH: hash}});
+        if let Err(error) = cluster.patch_metadata::<Pod>(&pod.name_any(), metadata).await {
             tracing::debug!(service = %cluster.service.name, %error, "failed to prompt the kubelet");
         }
     }
@@ -254,7 +282,9 @@ fn is_ours(cluster: &Cluster<'_>, object: &impl Namespaced) -> bool {
 /// Reads the object of this kind if the resource owns it or may adopt it.
 async fn own<K: Namespaced>(cluster: &Cluster<'_>) -> Result<Option<K>, Problem> {
     let found = cluster.get::<K>(&cluster.service.web_name()).await?;
-    Ok(found.filter(|it| matches!(Ownership::of(cluster.service, it.meta()), Ownership::Ours | Ownership::Orphan)))
+    let is_own =
+        |object: &K| matches!(Ownership::of(cluster.service, object.meta()), Ownership::Ours | Ownership::Orphan);
+    Ok(found.filter(is_own))
 }
 
 #[cfg(test)]

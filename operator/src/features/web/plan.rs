@@ -31,14 +31,17 @@ pub fn file(config_map: &ConfigMap) -> Option<&str> {
     config_map.data.as_ref()?.get(build::web::FILE).map(String::as_str)
 }
 
-/// `latest` has an entry for each issuer of `spec`.
+/// Composes the ConfigMap. `latest` has an entry for each issuer of `spec`.
 ///
 /// A replica ignores a file with any invalid part, and would go on trusting a removed issuer. Such a part is therefore
 /// left out and reported.
 pub fn plan(service: &Service, spec: &WebSettings, latest: &[Latest], found: Option<&ConfigMap>) -> Plan {
     let stored = found.and_then(file).and_then(|file| Settings::parse(file.as_bytes()).ok()).unwrap_or_default();
     let stored_cluster = found.and_then(|found| annotation(&found.metadata, CLUSTER_ISSUER));
-    let (mut settings, mut issuers, mut problems, mut cluster) = (Settings::default(), vec![], vec![], None);
+    let mut settings = Settings::default();
+    let mut issuers = vec![];
+    let mut problems = vec![];
+    let mut cluster = None;
 
     if let Some(rate) = spec.requests_per_second {
         settings.requests_per_second = rate.unsigned_abs();
@@ -51,14 +54,13 @@ pub fn plan(service: &Service, spec: &WebSettings, latest: &[Latest], found: Opt
     }
     for (wanted, latest) in spec.issuers.iter().zip(latest) {
         let fetched = latest.keys.as_ref();
+        // The spec has no URL for the cluster's issuer. It comes from a fetch, or else from the ConfigMap.
         let url = wanted.url.as_deref().or(fetched.map(|keys| keys.url.as_str())).or(stored_cluster);
         let mut status = IssuerStatus::default();
-        (status.url, status.kubernetes) = (url.map(str::to_owned), wanted.kubernetes);
-        status.problem = if fetched.is_some() || latest.problem.is_some() {
-            latest.problem.clone()
-        } else {
-            earlier_problem(service, wanted)
-        };
+        status.url = url.map(str::to_owned);
+        status.kubernetes = wanted.kubernetes;
+        let has_fetch_ended = fetched.is_some() || latest.problem.is_some();
+        status.problem = if has_fetch_ended { latest.problem.clone() } else { earlier_problem(service, wanted) };
         if let Some(url) = url {
             let kept = || stored.issuers.iter().find(|issuer| issuer.url == url).map(|issuer| issuer.keys.clone());
             let keys = fetched.map(|keys| keys.set.clone()).or_else(kept).unwrap_or_default();
@@ -70,14 +72,19 @@ pub fn plan(service: &Service, spec: &WebSettings, latest: &[Latest], found: Opt
             };
             match check(&issuer, &settings) {
                 Ok(()) => {
-                    status.keys = issuer.keys["keys"].as_array().map_or(0, Vec::len).try_into().unwrap_or(i32::MAX);
-                    cluster = cluster.or(wanted.kubernetes.then(|| url.to_owned()));
+                    let key_count = issuer.keys["keys"].as_array().map_or(0, Vec::len);
+                    status.keys = key_count.try_into().unwrap_or(i32::MAX);
+                    if wanted.kubernetes && cluster.is_none() {
+                        cluster = Some(url.to_owned());
+                    }
                     settings.issuers.push(issuer);
                 }
                 Err(why) => status.problem = Some(why),
             }
         }
-        problems.extend(problem(&status));
+        if let Some(problem) = problem(&status) {
+            problems.push(problem);
+        }
         issuers.push(status);
     }
 
@@ -88,6 +95,7 @@ pub fn plan(service: &Service, spec: &WebSettings, latest: &[Latest], found: Opt
     Plan { config_map, issuers, problems }
 }
 
+/// Fails for an issuer that would make the file invalid.
 fn check(issuer: &Issuer, earlier: &Settings) -> Result<(), String> {
     if earlier.issuers.iter().any(|other| other.url == issuer.url) {
         return Err("another entry is the cluster's issuer too; remove the one with the url".to_owned());
@@ -97,12 +105,17 @@ fn check(issuer: &Issuer, earlier: &Settings) -> Result<(), String> {
 
 /// Returns the problem in the last status. It stands after a restart, until the first fetch has ended.
 fn earlier_problem(service: &Service, issuer: &WebIssuer) -> Option<String> {
-    let is_same = |it: &&IssuerStatus| it.kubernetes == issuer.kubernetes && (it.kubernetes || it.url == issuer.url);
+    let is_same = |status: &&IssuerStatus| {
+        status.kubernetes == issuer.kubernetes && (status.kubernetes || status.url == issuer.url)
+    };
     service.status.web.as_ref()?.issuers.iter().find(is_same)?.problem.clone()
 }
 
 fn problem(issuer: &IssuerStatus) -> Option<Problem> {
-    let name = issuer.url.as_deref().filter(|_| !issuer.kubernetes).unwrap_or("the cluster's service accounts");
+    let name = match &issuer.url {
+        Some(url) if !issuer.kubernetes => url.as_str(),
+        _ => "the cluster's service accounts",
+    };
     let (reason, message) = match (&issuer.problem, issuer.keys) {
         (None, 0) => (Reason::FetchingKeys, format!("fetching the keys of {name}")),
         (None, _) => return None,

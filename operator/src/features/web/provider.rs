@@ -51,8 +51,10 @@ pub struct Keys {
 
 impl Source {
     pub fn of(issuer: &WebIssuer) -> Self {
-        let provider = |url| Source::Provider { url, authorities: issuer.ca_config_map.clone() };
-        issuer.url.clone().map_or(Source::Cluster, provider)
+        match &issuer.url {
+            Some(url) => Source::Provider { url: url.clone(), authorities: issuer.ca_config_map.clone() },
+            None => Source::Cluster,
+        }
     }
 
     /// Returns the current keys, or why there are none. `namespace` is that of the resource.
@@ -64,12 +66,16 @@ impl Source {
                     None => PUBLIC.clone()?,
                 };
                 let document = get(&client, &discovery::url(url)?, "discovery document").await?;
-                (url.clone(), get(&client, &discovery::keys_url(url, &document)?, "key set").await?)
+                let keys_url = discovery::keys_url(url, &document)?;
+                let set = get(&client, &keys_url, "key set").await?;
+                (url.clone(), set)
             }
             // The document's jwks_uri is for outsiders, and may be unreachable from here.
             Source::Cluster => {
                 let document = from_cluster(api, "/.well-known/openid-configuration").await?;
-                (discovery::issuer(&document)?, from_cluster(api, "/openid/v1/jwks").await?)
+                let url = discovery::issuer(&document)?;
+                let set = from_cluster(api, "/openid/v1/jwks").await?;
+                (url, set)
             }
         };
         let set = discovery::keys(&set)?;
@@ -95,6 +101,7 @@ async fn from_cluster(api: &kube::Client, path: &'static str) -> Result<Vec<u8>,
     })
 }
 
+/// Returns the system's CAs together with those in an entry of a ConfigMap.
 async fn trust(
     api: &kube::Client,
     namespace: &str,
@@ -127,7 +134,8 @@ fn client(trust: ServerTrust) -> Result<Client, String> {
 /// Returns the body of a successful response. `what` names the document in messages.
 async fn get(client: &Client, url: &str, what: &str) -> Result<Vec<u8>, String> {
     let result = async {
-        let mut response = follow(client, url.parse().map_err(|error| format!("invalid URL: {error}"))?).await?;
+        let url = url.parse().map_err(|error| format!("invalid URL: {error}"))?;
+        let mut response = follow(client, url).await?;
         if !response.status().is_success() {
             return Err(format!("the provider responded with HTTP status {}", response.status().as_u16()));
         }
@@ -143,6 +151,7 @@ async fn get(client: &Client, url: &str, what: &str) -> Result<Vec<u8>, String> 
     result.await.map_err(|why: String| format!("cannot get the {what}: {why}"))
 }
 
+/// Gets `url`, and follows its redirects. Each URL must pass [`check`].
 async fn follow(client: &Client, mut url: Url) -> Result<Response, String> {
     for _ in 0..=REDIRECTS_MAX {
         check(&url)?;

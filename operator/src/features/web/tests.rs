@@ -26,7 +26,7 @@ const CONFIG_MAP: &str = "/api/v1/namespaces/apps/configmaps/kv-web";
 const SERVICE: &str = "/api/v1/namespaces/apps/services/kv-web";
 const AUTHORITIES: &str = "/api/v1/namespaces/apps/configmaps/ca";
 const KUBERNETES: &str = "issuers: [{kubernetes: true, audiences: [app]}]";
-const PACE: Pace = Pace { interval: Duration::from_millis(10), timeout: provider::TIMEOUT };
+const TIMING: Timing = Timing { interval: Duration::from_millis(10), timeout: provider::TIMEOUT };
 
 fn with_web(fields: &str) -> Service {
     Service { web: service(&format!("{}  web: {{{fields}}}\n", yaml(""))).web, ..wasm_service("") }
@@ -104,7 +104,7 @@ impl World {
         let world = World {
             service: with_web(fields),
             observed: observed(3),
-            web: Web { pace: PACE, ..Web::default() },
+            web: Web { timing: TIMING, ..Web::default() },
             api,
             objects,
             writes: vec![],
@@ -129,7 +129,7 @@ impl World {
     }
 
     fn restart(&mut self) {
-        self.web = Web { pace: PACE, ..Web::default() };
+        self.web = Web { timing: TIMING, ..Web::default() };
     }
 
     async fn step(&mut self) -> Status {
@@ -159,7 +159,7 @@ impl World {
                 return;
             }
             assert!(started.elapsed() < Duration::from_secs(30), "{:?}", status.condition(WEB_CONFIGURED));
-            tokio::time::sleep(PACE.interval).await;
+            tokio::time::sleep(TIMING.interval).await;
         }
     }
 
@@ -362,7 +362,7 @@ async fn silent_provider_delays_no_step_and_no_other_issuer() {
     assert_eq!(world.reason(WEB_CONFIGURED), Some(Reason::FetchingKeys));
 
     world.restart();
-    world.web.pace.timeout = Duration::from_millis(50);
+    world.web.timing.timeout = Duration::from_millis(50);
     assert!(world.until_reason(Reason::IssuerUnavailable).await.contains("did not respond in time"));
 }
 

@@ -3,6 +3,13 @@
 //! A transfer pauses writes and is never urgent. It waits until the operator has been idle for a while, with the same
 //! view and the same pods, so it cannot undo the transfer of a rollout. Each attempt doubles that wait, even if it
 //! succeeds, because a zone with bad links may lose leadership again and again.
+//!
+//! ```text
+//! Earlier attempts   0      1       2       3       4       5        6 or more
+//! Steady for         30 s   1 min   2 min   4 min   8 min   16 min   30 min
+//! ```
+//!
+//! The count returns to zero once the service has been steady for ten minutes with its leader in the zone.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -45,7 +52,7 @@ pub enum Plan {
 
 /// The memory that spaces the transfers of one service.
 #[derive(Debug, Default)]
-pub struct Pace {
+pub struct TransferBackoff {
     /// The preferred zone that the other fields refer to.
     zone: Option<String>,
     steady: Option<Steady>,
@@ -63,20 +70,29 @@ struct Steady {
     pods: Vec<String>,
 }
 
-impl Pace {
+impl TransferBackoff {
     /// Records an observation.
     pub fn track(&mut self, service: &Service, observed: &Observed, nodes: &Nodes, is_idle: bool, now: Instant) {
         if self.zone != service.consensus.preferred_leader_zone {
-            *self = Pace { zone: service.consensus.preferred_leader_zone.clone(), ..Pace::default() };
+            *self =
+                TransferBackoff { zone: service.consensus.preferred_leader_zone.clone(), ..TransferBackoff::default() };
         }
         self.has_just_attempted = false;
         let Some(zone) = &self.zone else { return };
-        let (leader, previous) = (leader(service, observed), self.steady.take());
-        self.steady = leader.filter(|_| is_idle).map(|(_, &Replica { view, .. })| {
+        let leader = leader(service, observed);
+
+        // A steady period goes on only while the view and the pods stay the same.
+        let previous = self.steady.take();
+        if is_idle && let Some((_, &Replica { view, .. })) = leader {
             let pods: Vec<String> = observed.pods.values().map(|pod| pod.uid.clone()).collect();
-            previous.filter(|it| it.view == view && it.pods == pods).unwrap_or(Steady { since: now, view, pods })
-        });
-        if leader.is_some_and(|(ordinal, _)| node(observed, nodes, ordinal).zone() == Some(zone)) {
+            self.steady = match previous {
+                Some(steady) if steady.view == view && steady.pods == pods => Some(steady),
+                _ => Some(Steady { since: now, view, pods }),
+            };
+        }
+
+        let is_leader_in_zone = leader.is_some_and(|(ordinal, _)| node(observed, nodes, ordinal).zone() == Some(zone));
+        if is_leader_in_zone {
             self.failure = None;
             if self.is_steady_for(SETTLED_AFTER, now) {
                 self.attempts = 0;
@@ -87,7 +103,9 @@ impl Pace {
     /// Records an attempt to transfer leadership, with its error if it failed.
     pub fn attempted(&mut self, failure: Option<String>) {
         self.attempts = self.attempts.saturating_add(1);
-        (self.steady, self.failure, self.has_just_attempted) = (None, failure, true);
+        self.steady = None;
+        self.failure = failure;
+        self.has_just_attempted = true;
     }
 
     /// Returns the delay before the next step, if the usual interval is too long.
@@ -96,7 +114,8 @@ impl Pace {
     }
 
     fn is_due(&self, now: Instant) -> bool {
-        self.is_steady_for(STEADY_MIN.saturating_mul(2_u32.saturating_pow(self.attempts)).min(STEADY_MAX), now)
+        let doubled = STEADY_MIN.saturating_mul(2_u32.saturating_pow(self.attempts));
+        self.is_steady_for(doubled.min(STEADY_MAX), now)
     }
 
     fn is_steady_for(&self, time: Duration, now: Instant) -> bool {
@@ -104,27 +123,43 @@ impl Pace {
     }
 }
 
-/// Returns the plan, or `None` if the service is stopped or prefers no zone. `pace` must have tracked `observed`.
-pub fn plan(service: &Service, observed: &Observed, nodes: &Nodes, pace: &Pace, now: Instant) -> Option<Plan> {
-    let zone = service.consensus.preferred_leader_zone.as_deref().filter(|_| !service.is_stopped())?;
+/// Returns the plan, or `None` if the service is stopped or prefers no zone. `backoff` must have tracked `observed`.
+pub fn plan(
+    service: &Service,
+    observed: &Observed,
+    nodes: &Nodes,
+    backoff: &TransferBackoff,
+    now: Instant,
+) -> Option<Plan> {
+    debug_assert_eq!(backoff.zone, service.consensus.preferred_leader_zone, "the backoff must have tracked this spec");
+    if service.is_stopped() {
+        return None;
+    }
+    let zone = service.consensus.preferred_leader_zone.as_deref()?;
     if nodes.values().any(|node| *node == Node::Forbidden) {
         return Some(Plan::Forbidden);
     }
-    let wait = pace.failure.clone().map_or(Plan::Wait, Plan::Retry);
-    let Some(((from, leader), genesis)) = leader(service, observed).zip(service.recorded.as_ref()) else {
+
+    let wait = match &backoff.failure {
+        Some(failure) => Plan::Retry(failure.clone()),
+        None => Plan::Wait,
+    };
+    let (Some((from, leader)), Some(genesis)) = (leader(service, observed), &service.recorded) else {
         return Some(wait);
     };
     if node(observed, nodes, from).zone() == Some(zone) {
         return Some(Plan::Stay);
     }
-    if pace.steady.is_none() || nodes.values().any(|node| *node == Node::Unknown) {
+    if backoff.steady.is_none() || nodes.values().any(|node| *node == Node::Unknown) {
         return Some(wait);
     }
+
     // Every pod of a steady service holds a voter.
     let zones: BTreeSet<&str> = nodes.values().filter_map(Node::zone).collect();
     if !zones.contains(zone) {
         return Some(Plan::NoVoter(zones.into_iter().map(str::to_owned).collect()));
     }
+
     let is_fit = |&(ordinal, replica): &(usize, &Replica)| {
         let report = observed.details.reports.get(&ordinal);
         let usage = report.and_then(|report| report.usage);
@@ -137,11 +172,11 @@ pub fn plan(service: &Service, observed: &Observed, nodes: &Nodes, pace: &Pace, 
             && !observed.is_degraded(ordinal)
     };
     let fit: Vec<_> = observed.replicas().filter(is_fit).collect();
-    if fit.is_empty() || !pace.is_due(now) {
+    if fit.is_empty() || !backoff.is_due(now) {
         return Some(wait);
     }
     // The voters take turns, in case one of them cannot hold on to leadership.
-    let (to, target) = fit[pace.attempts as usize % fit.len()];
+    let (to, target) = fit[backoff.attempts as usize % fit.len()];
     Some(Plan::Transfer { from, to, target: target.id })
 }
 

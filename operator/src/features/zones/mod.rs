@@ -18,8 +18,8 @@ use crate::conditions::{Draft, Report};
 use crate::model::node::Nodes;
 use crate::model::observed::Observed;
 use crate::model::validate::Service;
-pub use leader::Pace;
 use leader::Plan;
+pub use leader::TransferBackoff;
 
 /// The result of a step.
 pub struct Placement {
@@ -43,35 +43,37 @@ pub async fn step(
     service: &Service,
     observed: &Observed,
     is_idle: bool,
-    pace: &mut Pace,
+    backoff: &mut TransferBackoff,
     now: Instant,
 ) -> Placement {
     // Retries would delay the action of this reconcile.
-    let (cache, client) = (&context.nodes, &context.no_retry);
+    let cache = &context.nodes;
+    let client = &context.no_retry;
     let names: BTreeSet<&str> = observed.pods.keys().filter_map(|ordinal| node_name(observed, *ordinal)).collect();
     let reads: Vec<_> = names.iter().map(|name| cache.get(client, name, now)).collect();
     let found = join_all(reads).await;
     let mut nodes: Nodes = names.into_iter().map(str::to_owned).zip(found).collect();
 
-    pace.track(service, observed, &nodes, is_idle, now);
-    let mut plan = leader::plan(service, observed, &nodes, pace, now);
+    backoff.track(service, observed, &nodes, is_idle, now);
+    let mut plan = leader::plan(service, observed, &nodes, backoff, now);
     if matches!(plan, Some(Plan::Transfer { .. })) {
         // A drain may have started since the nodes were cached.
         for (name, node) in &mut nodes {
             *node = cache.read(client, name, now).await;
         }
-        plan = leader::plan(service, observed, &nodes, pace, now);
+        plan = leader::plan(service, observed, &nodes, backoff, now);
     }
     if let Some(Plan::Transfer { from, to, target }) = plan
         && let Some(link) = observed.link(from)
     {
-        let (from, to) = (service.pod_name(from), service.pod_name(to));
+        let from = service.pod_name(from);
+        let to = service.pod_name(to);
         let result = replicas::hand_over(&link, target).await;
         if result.is_ok() {
             let note = format!("asked {from} to transfer leadership to {to}, which is in the preferred zone");
             report::routine(context, resource, Reason::LeaderMoved, &note).await;
         }
-        pace.attempted(result.err().map(|error| format!("{from} did not transfer leadership to {to}: {error}")));
+        backoff.attempted(result.err().map(|error| format!("{from} did not transfer leadership to {to}: {error}")));
     }
     Placement { nodes, leader: plan }
 }

@@ -22,7 +22,7 @@ struct World {
     observed: Observed,
     nodes: Nodes,
     is_idle: bool,
-    pace: Pace,
+    backoff: TransferBackoff,
     now: Instant,
 }
 
@@ -52,7 +52,7 @@ impl World {
             nodes.insert(name.to_owned(), Node::Found { zone, is_cordoned: false });
         }
         (service.recorded, service.consensus.preferred_leader_zone) = (Some(genesis), Some("b".into()));
-        World { service, observed, nodes, is_idle: true, pace: Pace::default(), now: Instant::now() }
+        World { service, observed, nodes, is_idle: true, backoff: TransferBackoff::default(), now: Instant::now() }
     }
 
     fn pod(&mut self, ordinal: usize) -> &mut Pod {
@@ -71,8 +71,8 @@ impl World {
     }
 
     fn plan(&mut self) -> Option<Plan> {
-        self.pace.track(&self.service, &self.observed, &self.nodes, self.is_idle, self.now);
-        leader::plan(&self.service, &self.observed, &self.nodes, &self.pace, self.now)
+        self.backoff.track(&self.service, &self.observed, &self.nodes, self.is_idle, self.now);
+        leader::plan(&self.service, &self.observed, &self.nodes, &self.backoff, self.now)
     }
 
     /// Lets up to `seconds` pass. Returns the second and the target of the first transfer.
@@ -213,7 +213,7 @@ fn transfers_that_do_not_last_become_rare_until_one_does() {
     for (wait, to) in [(30, 1), (60, 2), (120, 1), (240, 2), (480, 1), (960, 2), (1800, 1), (1800, 2)] {
         world.elect(0);
         assert_eq!(world.run(2000), Some((wait, to)));
-        world.pace.attempted(None);
+        world.backoff.attempted(None);
         world.elect(to);
         assert_eq!(world.run(590), None);
     }
@@ -226,7 +226,7 @@ fn transfers_that_do_not_last_become_rare_until_one_does() {
 fn failed_transfer_is_reported_and_retried_later() {
     let mut world = World::new("a1 b1 c1");
     world.run(100);
-    world.pace.attempted(Some("timed out".into()));
+    world.backoff.attempted(Some("timed out".into()));
     world.expect(LEADER_IN_PREFERRED_ZONE, "False LeaderNotMoved: timed out");
     assert_eq!(world.run(100), Some((60, 1)));
     world.service.consensus.preferred_leader_zone = Some("c".into());
@@ -242,13 +242,13 @@ async fn drain_that_the_cache_has_missed_prevents_a_transfer() {
             Reply::Ok(json!({"metadata": {"labels": {ZONE: zone}}, "spec": {"unschedulable": is_cordoned}}))
         })
     };
-    let World { service, observed, mut pace, now, .. } = World::new("a1 b1 c1");
+    let World { service, observed, mut backoff, now, .. } = World::new("a1 b1 c1");
     let resource = resource(include_str!("../../../../examples/kv.yaml"));
     let mut context = server(false).context();
     for (second, is_cordoned, reads) in [(0, false, 3), (20, true, 0), (30, true, 3), (40, true, 0)] {
         let (api, now) = (server(is_cordoned), now + Duration::from_secs(second));
         context.no_retry = api.context().no_retry;
-        let placement = step(&context, &resource, &service, &observed, true, &mut pace, now).await;
+        let placement = step(&context, &resource, &service, &observed, true, &mut backoff, now).await;
         assert_eq!((placement.leader, api.requests().len()), (Some(Plan::Wait), reads), "second {second}");
     }
 }

@@ -71,22 +71,29 @@ impl Driver {
         if self.wanted.as_ref() != Some(wanted) {
             *self = Driver { wanted: Some(wanted.clone()), ..Driver::default() };
         }
+
         let reporter = reporter(service, observed);
         if reporter.is_some_and(|(_, deployment)| wanted.is_active(deployment)) {
             *self = Driver { wanted: self.wanted.take(), ..Driver::default() };
             return Some(Progress::Active);
         }
-        if let Some(obstacle) = sites::settings_obstacle(service, observed).filter(|_| reporter.is_some()) {
-            (self.task, self.recheck) = (None, None);
+        if reporter.is_some()
+            && let Some(obstacle) = sites::settings_obstacle(service, observed)
+        {
+            // Dropping the task cancels a running attempt.
+            self.task = None;
+            self.recheck = None;
             return Some(Progress::WaitingForSites(obstacle));
         }
+
         self.recheck = Some(SOON);
         if let Some(progress) = self.check_task(wanted, now) {
             return Some(progress);
         }
-        let replica =
-            reporter.and_then(|(ordinal, deployment)| Some((Admin::new(service, observed, ordinal)?, deployment)));
-        let Some((admin, deployment)) = replica else {
+
+        debug_assert!(self.task.is_none(), "the next step is planned only while no attempt is running");
+        let admin = reporter.and_then(|(ordinal, _)| Admin::new(service, observed, ordinal));
+        let (Some(admin), Some((_, deployment))) = (admin, reporter) else {
             self.recheck = None;
             return Some(Progress::Unknown);
         };
@@ -101,7 +108,8 @@ impl Driver {
                 Progress::WaitingForDestinations
             }
             Plan::Start(source) => {
-                let (fetcher, slots) = (Fetcher::new(context, service), context.fetch_slots.clone());
+                let fetcher = Fetcher::new(context, service);
+                let slots = context.fetch_slots.clone();
                 let task = Install { wanted: wanted.clone(), source, fetcher, slots, admin }.spawn();
                 let phase = self.task.insert(task).progress();
                 during_attempt(phase, self.failure.as_ref())
@@ -140,6 +148,7 @@ impl Driver {
         }
     }
 
+    /// Returns the delay of the next reconcile while no attempt is running, if a timer is needed.
     fn idle_delay(&mut self, progress: &Progress, now: Instant) -> Option<Duration> {
         if *progress == Progress::WaitingForUpload {
             // An upload usually follows the change of the spec within seconds.
@@ -169,11 +178,13 @@ fn plan(
     };
     // Code that someone has uploaded in the meantime makes a problem with the source irrelevant.
     let applies = |failure: &&Failure| source.is_some() || !concerns_source(failure.problem.cause);
-    match failure.filter(applies).filter(|failure| now < failure.retry_at) {
-        Some(failure) if failure.is_reported() => Plan::Report(Progress::Failed(failure.problem.clone())),
-        Some(_) => Plan::Report(source.map_or(Progress::Compiling, Progress::Fetching)),
-        None => Plan::Start(source),
+    let backing_off = failure.filter(applies).filter(|failure| now < failure.retry_at);
+    let Some(failure) = backing_off else { return Plan::Start(source) };
+    if failure.is_reported() {
+        return Plan::Report(Progress::Failed(failure.problem.clone()));
     }
+    // A tolerated interruption shows as the phase with which the retry will begin.
+    Plan::Report(source.map_or(Progress::Compiling, Progress::Fetching))
 }
 
 /// Returns the failure of the code's migration, if it has run since the spec last asked for this code.
@@ -186,25 +197,32 @@ fn known_migration_failure(
     failure: Option<&Failure>,
     reported: Option<&str>,
 ) -> Option<Problem> {
-    let seen = failure.map(|failure| &failure.problem).filter(|problem| problem.cause == Cause::MigrationFailed);
-    let logged = deployment.failed.as_ref().filter(|failed| (failed.id, failed.limits) == (wanted.id, wanted.limits));
-    // An interrupted call may have run the migration without returning its result.
-    let attempted = failure.is_some_and(|it| matches!(it.problem.cause, Cause::MigrationFailed | Cause::Interrupted));
-    let logged = logged.filter(|_| attempted || reported == Some(Cause::MigrationFailed.reason().as_str()));
-    // Code that is active already has nothing to migrate, so it has failed to start within the new limits.
-    let is_active = deployment.active.is_some_and(|active| active.id == wanted.id);
-    let what = if is_active { "it fails with the new limits" } else { "the migration failed and was rolled back" };
-    let why = logged.map(|failed| format!("{what}: {}", failed.failure));
-    why.map(|why| migration_failed(wanted, why)).or_else(|| seen.cloned())
+    // The replicas' record counts only after an attempt for this spec. An interrupted call may have run the migration
+    // without returning its result.
+    let problem = failure.map(|failure| &failure.problem);
+    let was_attempted =
+        problem.is_some_and(|problem| matches!(problem.cause, Cause::MigrationFailed | Cause::Interrupted));
+    let was_reported = reported == Some(Cause::MigrationFailed.reason().as_str());
+    let logged = deployment.failed.as_ref().filter(|failed| failed.id == wanted.id && failed.limits == wanted.limits);
+    if (was_attempted || was_reported)
+        && let Some(failed) = logged
+    {
+        // Code that is active already has nothing to migrate, so it has failed to start within the new limits.
+        let is_active = deployment.active.is_some_and(|active| active.id == wanted.id);
+        let what = if is_active { "it fails with the new limits" } else { "the migration failed and was rolled back" };
+        return Some(migration_failed(wanted, format!("{what}: {}", failed.failure)));
+    }
+
+    // The observation may predate the failure that the attempt has returned.
+    problem.filter(|problem| problem.cause == Cause::MigrationFailed).cloned()
 }
 
 /// Keeps reporting a problem while a retry repeats the step that failed, so that the condition does not flap.
 fn during_attempt(phase: Progress, failure: Option<&Failure>) -> Progress {
-    let overcome = |failure: &Failure| phase == Progress::Compiling && concerns_source(failure.problem.cause);
-    match failure.filter(|failure| failure.is_reported() && !overcome(failure)) {
-        Some(failure) => Progress::Failed(failure.problem.clone()),
-        None => phase,
-    }
+    let Some(failure) = failure else { return phase };
+    // An attempt that compiles is past the source, so a problem with the source is over.
+    let is_overcome = phase == Progress::Compiling && concerns_source(failure.problem.cause);
+    if failure.is_reported() && !is_overcome { Progress::Failed(failure.problem.clone()) } else { phase }
 }
 
 impl Failure {
@@ -213,6 +231,7 @@ impl Failure {
     }
 }
 
+/// Returns true for a cause that arises while the code is fetched or checked, before the service stores it.
 fn concerns_source(cause: Cause) -> bool {
     !matches!(cause, Cause::CompilationFailed | Cause::MigrationFailed | Cause::Interrupted)
 }

@@ -60,7 +60,8 @@ impl Pull {
             self.check_digest("manifest", digest, Sha256::new_with_prefix(&manifest))?;
         }
         let layer = self.layer(&manifest)?;
-        let (mut packer, mut hasher) = (Packer::new(self.reference.clone()), Sha256::new());
+        let mut packer = Packer::new(self.reference.clone());
+        let mut hasher = Sha256::new();
         let receive = |part: &[u8]| {
             hasher.update(part);
             packer.push(part)
@@ -85,7 +86,8 @@ impl Pull {
             return Err(self.invalid("it needs exactly one layer with a WebAssembly media type, or only one layer"));
         };
         // The digest becomes part of a URL.
-        if !layer.digest.contains(':') || !layer.digest.bytes().all(|it| it.is_ascii_alphanumeric() || it == b':') {
+        let is_url_safe = layer.digest.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b':');
+        if !layer.digest.contains(':') || !is_url_safe {
             return Err(malformed());
         }
         if layer.size > CODE_BYTES_MAX as u64 { Err(too_large(&self.reference)) } else { Ok(layer) }

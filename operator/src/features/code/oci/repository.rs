@@ -54,11 +54,12 @@ impl<'a> Repository<'a> {
         let scheme = if pull.plain_http { "http" } else { "https" };
         let base = format!("{scheme}://{}/v2/", reference.resolve_registry()).parse();
         let base = base.map_err(|error| pull.invalid(format!("its registry is not a valid host and port: {error}")))?;
-        let mut this = Repository { pull, reference, client: client(pull)?, base, authorization: Authorization::None };
+        let mut repository =
+            Repository { pull, reference, client: client(pull)?, base, authorization: Authorization::None };
         // Some registries hide a private repository from an anonymous request, and ask for credentials only here.
-        let response = this.send(this.base.as_str(), "*/*").await?;
-        this.answer(&response).await?;
-        Ok(this)
+        let response = repository.send(repository.base.as_str(), "*/*").await?;
+        repository.answer(&response).await?;
+        Ok(repository)
     }
 
     /// Returns the manifest of the reference.
@@ -157,6 +158,7 @@ impl<'a> Repository<'a> {
         Ok(true)
     }
 
+    /// Gets a bearer token from the token server at `realm`, with the credentials if there are any.
     async fn token(&self, realm: &str, scope: Option<String>, service: Option<String>) -> Result<String, Problem> {
         #[derive(Deserialize)]
         struct Reply {
@@ -166,7 +168,11 @@ impl<'a> Repository<'a> {
         let url = Url::parse(realm).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         let mut url = url.ok_or_else(|| self.pull.unreachable("the registry names an invalid token server"))?;
         let scope = scope.unwrap_or_else(|| format!("repository:{}:pull", self.reference.repository()));
-        url.query_pairs_mut().append_pair("scope", &scope).extend_pairs(service.map(|name| ("service", name)));
+        url.query_pairs_mut().append_pair("scope", &scope);
+        if let Some(service) = service {
+            url.query_pairs_mut().append_pair("service", &service);
+        }
+
         let server = format!("the registry's token server {}", address(&url));
         if url.scheme() == "http" && !self.pull.plain_http {
             return Err(self.pull.unreachable(format!("{server} does not use TLS, although the registry does")));
@@ -177,11 +183,17 @@ impl<'a> Repository<'a> {
             status if !status.is_success() => return Err(self.unexpected(&server, status)),
             _ => {}
         }
-        let reply: Option<Reply> = serde_json::from_slice(&self.document(response, &server).await?).ok();
-        let token = reply.and_then(|it| it.token.into_iter().chain(it.access_token).find(|token| !token.is_empty()));
+
+        let body = self.document(response, &server).await?;
+        let candidates = match serde_json::from_slice::<Reply>(&body) {
+            Ok(reply) => [reply.token, reply.access_token],
+            Err(_) => [None, None],
+        };
+        let token = candidates.into_iter().flatten().find(|token| !token.is_empty());
         token.ok_or_else(|| self.pull.unreachable(format!("{server} responded with no token")))
     }
 
+    /// Reads a whole body of at most [`DOCUMENT_BYTES_MAX`]. `server` names its sender in messages.
     async fn document(&self, mut response: Response, server: &str) -> Result<Vec<u8>, Problem> {
         let mut document = Vec::new();
         while let Some(part) = response.chunk().await.map_err(|error| self.failed(server, &error))? {
@@ -194,6 +206,7 @@ impl<'a> Repository<'a> {
         Ok(document)
     }
 
+    /// Returns true if a response comes from a server to which the registry has redirected.
     fn is_elsewhere(&self, response: &Response) -> bool {
         response.url().origin() != self.base.origin()
     }
@@ -213,7 +226,7 @@ impl<'a> Repository<'a> {
             return self.unexpected(&format!("{}, to which the registry redirects,", address(response.url())), status);
         }
         let body = self.document(response, REGISTRY).await.unwrap_or_default();
-        let reply = serde_json::from_slice::<Reply>(&body).ok().filter(|_| status.is_client_error());
+        let reply = if status.is_client_error() { serde_json::from_slice::<Reply>(&body).ok() } else { None };
         let code = reply.and_then(|reply| reply.errors.into_iter().next()).map(|entry| entry.code);
         match (code.as_deref().unwrap_or_default(), status.as_u16()) {
             ("TOOMANYREQUESTS", _) => self.unexpected(REGISTRY, StatusCode::TOO_MANY_REQUESTS),

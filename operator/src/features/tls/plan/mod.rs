@@ -70,7 +70,13 @@ pub struct Plan {
 /// Returns the next writes for `service`, whose Secrets are `secrets`.
 pub fn plan(service: &Service, secrets: &Secrets, replicas: &[Loaded], now: SystemTime) -> Plan {
     let planner = Planner { service, secrets, replicas, now };
-    planner.plan().unwrap_or_else(|error| Plan { problems: vec![invalid(error.to_string())], ..Plan::default() })
+    let plan = match planner.plan() {
+        Ok(plan) => plan,
+        Err(error) => Plan { problems: vec![invalid(error.to_string())], ..Plan::default() },
+    };
+    let writes_ca = plan.writes.iter().any(|write| write.change.is_some());
+    debug_assert!(!writes_ca || plan.writes.len() == 1, "the CA's Secret must be written alone");
+    plan
 }
 
 fn invalid(message: String) -> Problem {
@@ -95,29 +101,34 @@ impl Planner<'_> {
     const OTHER_NAME: &'static str = "give the resource another name, set spec.tls.secrets";
 
     fn plan(&self) -> Result<Plan, TlsError> {
-        let (name, generation) = (&self.service.tls.ca_secret, self.service.tls.generation);
-        let only = |problem: Problem| Ok(Plan { problems: vec![problem], ..Plan::default() });
+        let name = &self.service.tls.ca_secret;
+        let generation = self.service.tls.generation;
+        let only_problem = |problem: Problem| Ok(Plan { problems: vec![problem], ..Plan::default() });
         let Some(secret) = self.secrets.get(name) else {
             let ca = Ca::generate(generation, self.now)?;
-            return Ok(self.store(&ca, &ca.state, "created a CA"));
+            return Ok(self.write_ca(&ca, &ca.state, "created a CA"));
         };
         match (ownership(self.service, secret), Ca::read(secret)) {
             (Ownership::Former, _) => Ok(Plan { block: Some(Block::Former(name.clone())), ..Plan::default() }),
-            (Ownership::Foreign, _) => only(taken(name, Self::OTHER_NAME)),
-            (_, Err(cause)) => only(invalid(format!(
+            (Ownership::Foreign, _) => only_problem(taken(name, Self::OTHER_NAME)),
+            (_, Err(cause)) => only_problem(invalid(format!(
                 "Secret {name} holds no usable CA, so no certificate is renewed: {}; restore it, or delete it to get a \
                  new CA",
                 quoted(&cause)
             ))),
-            (Ownership::Orphan, Ok(ca)) => Ok(self.store(&ca, &ca.state, "adopted the CA")),
+            (Ownership::Orphan, Ok(ca)) => Ok(self.write_ca(&ca, &ca.state, "adopted the CA")),
             (Ownership::Ours, Ok(ca)) => match &ca.state.rotation {
-                None => self.start_rotation(&ca)?.map_or_else(|| self.steady(&ca), Ok),
+                None => match self.start_rotation(&ca)? {
+                    Some(plan) => Ok(plan),
+                    None => self.steady(&ca),
+                },
                 Some(rotation) => self.continue_rotation(&ca, rotation),
             },
         }
     }
 
-    fn store(&self, ca: &Ca, state: &State, change: &'static str) -> Plan {
+    /// Returns the plan that only writes the CA's Secret. `change` is the text of its event.
+    fn write_ca(&self, ca: &Ca, state: &State, change: &'static str) -> Plan {
         let write =
             Write { secret: self.service.tls.ca_secret.clone(), entries: ca.entries(state), change: Some(change) };
         Plan { writes: vec![write], ..Plan::default() }
@@ -129,34 +140,40 @@ impl Planner<'_> {
         if let Some(previous) = self.lost_authorities(ca) {
             let rotation = Rotation { phase: Phase::Trusting, previous, cross_signed: String::new(), since: None };
             let state = State { rotation: Some(rotation), ..ca.state.clone() };
-            return Ok(Some(self.store(ca, &state, "started a rotation, because the CA of the certificates is lost")));
+            let change = "started a rotation, because the CA of the certificates is lost";
+            return Ok(Some(self.write_ca(ca, &state, change)));
         }
         if generation > ca.state.generation || self.now >= renewal(ca.authority.info()) {
             let next = ca.successor(generation, self.now)?;
-            return Ok(Some(self.store(&next, &next.state, "started a rotation")));
+            return Ok(Some(self.write_ca(&next, &next.state, "started a rotation")));
         }
         // The next increase must rotate the CA, even if it only returns to an earlier number.
-        let lowered = State { generation, rotation: None };
-        Ok((generation < ca.state.generation).then(|| self.store(ca, &lowered, "recorded a lower generation")))
+        if generation < ca.state.generation {
+            let lowered = State { generation, rotation: None };
+            return Ok(Some(self.write_ca(ca, &lowered, "recorded a lower generation")));
+        }
+        Ok(None)
     }
 
     /// Returns the CAs that the holders trust, if their certificates do not come from `ca`. That happens after the CA's
     /// Secret was deleted, or restored from an old backup.
     fn lost_authorities(&self, ca: &Ca) -> Option<String> {
         let settings = &self.service.tls;
-        let witness = self
-            .own_holder(&settings.replica_secret)
-            .into_iter()
-            .chain(self.own_holder(&settings.admin_secret))
-            .find(|holder| holder.material.check(self.now).is_ok())?;
-        let is_lost = !witness.is_issued_by(ca.authority.certificate(), self.now);
-        is_lost.then(|| String::from_utf8_lossy(&witness.pem.ca).into_owned())
+        let holders = [self.own_holder(&settings.replica_secret), self.own_holder(&settings.admin_secret)];
+        let valid = holders.into_iter().flatten().find(|holder| holder.material.check(self.now).is_ok())?;
+        if valid.is_issued_by(ca.authority.certificate(), self.now) {
+            return None;
+        }
+        Some(String::from_utf8_lossy(&valid.pem.ca).into_owned())
     }
 
+    /// Parses the Secret `name`, if the resource owns it or may adopt it.
     fn own_holder(&self, name: &str) -> Option<Holder> {
         let secret = self.secrets.get(name)?;
-        matches!(ownership(self.service, secret), Ownership::Ours | Ownership::Orphan).then_some(())?;
-        Holder::read(secret).ok()
+        match ownership(self.service, secret) {
+            Ownership::Ours | Ownership::Orphan => Holder::read(secret).ok(),
+            Ownership::Former | Ownership::Foreign => None,
+        }
     }
 
     /// Plans the holders' Secrets outside a rotation. The last one has finished once the replicas trust only `ca`.
@@ -170,16 +187,21 @@ impl Planner<'_> {
         })
     }
 
+    /// Advances a phase in three steps: writes the holders' Secrets, records the start of the overlap, and ends the
+    /// phase once there is nothing left to wait for.
     fn continue_rotation(&self, ca: &Ca, rotation: &Rotation) -> Result<Plan, TlsError> {
         let plan = self.holders(ca)?;
-        let with = |rotation: Option<Rotation>, change| self.store(ca, &State { rotation, ..ca.state.clone() }, change);
+        let write_rotation =
+            |rotation: Option<Rotation>, change| self.write_ca(ca, &State { rotation, ..ca.state.clone() }, change);
         // A Secret that cannot be created has no holder, and must not hold up the rotation.
         if let Some(write) = plan.writes.iter().find(|write| self.secrets.contains_key(&write.secret)) {
             return Ok(Plan { rotation: Some(format!("updating Secret {}", write.secret)), ..plan });
         }
         let Some(since) = rotation.since else {
+            // Rounding up keeps the overlap from falling short.
             let since = self.now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() + 1;
-            return Ok(with(Some(Rotation { since: Some(since), ..rotation.clone() }), "started the overlap"));
+            let overlapping = Rotation { since: Some(since), ..rotation.clone() };
+            return Ok(write_rotation(Some(overlapping), "started the overlap"));
         };
         if let Some(wait) = self.wait(ca, rotation.phase, since) {
             return Ok(Plan { rotation: Some(wait), ..plan });
@@ -187,19 +209,19 @@ impl Planner<'_> {
         Ok(match rotation.phase {
             Phase::Trusting => {
                 let replacing = Rotation { phase: Phase::Replacing, since: None, ..rotation.clone() };
-                with(Some(replacing), "started to replace the certificates")
+                write_rotation(Some(replacing), "started to replace the certificates")
             }
-            Phase::Replacing => with(None, "dropped the old CA"),
+            Phase::Replacing => write_rotation(None, "dropped the old CA"),
         })
     }
 
     /// Returns what keeps the phase from ending.
     fn wait(&self, ca: &Ca, phase: Phase, since: u64) -> Option<String> {
-        let certificate = self.own_holder(&self.service.tls.replica_secret);
-        let certificate = certificate.map(|holder| holder.material.certificate().fingerprint.clone());
+        let holder = self.own_holder(&self.service.tls.replica_secret);
+        let fingerprint = holder.map(|holder| holder.material.certificate().fingerprint.clone());
         let has_loaded = |replica: &&Loaded| match phase {
             Phase::Trusting => replica.authorities.contains(&ca.authority.info().fingerprint),
-            Phase::Replacing => Some(&replica.certificate) == certificate.as_ref(),
+            Phase::Replacing => Some(&replica.certificate) == fingerprint.as_ref(),
         };
         if let Some(replica) = self.replicas.iter().find(|replica| !has_loaded(replica)) {
             return Some(format!("waiting until {} has loaded its new files", replica.pod));
@@ -214,7 +236,8 @@ impl Planner<'_> {
         let (leaves, messages) = leaves(self.service);
         let mut plan = Plan { problems: messages.into_iter().map(invalid).collect(), ..Plan::default() };
         for leaf in &leaves {
-            let (name, settings) = (&leaf.secret, &self.service.tls);
+            let name = &leaf.secret;
+            let settings = &self.service.tls;
             let secret = self.secrets.get(name);
             let is_essential = [&settings.replica_secret, &settings.admin_secret].contains(&name);
             match secret.map(|secret| ownership(self.service, secret)) {
@@ -230,7 +253,9 @@ impl Planner<'_> {
                 owner @ (Some(Ownership::Ours | Ownership::Orphan) | None) => {
                     let pem = self.files(ca, leaf)?;
                     let holds = |(file, bytes)| secret.is_some_and(|secret| entry(secret, file) == Ok(bytes));
-                    if owner != Some(Ownership::Ours) || !pem.files().into_iter().all(holds) {
+                    // An orphan is written even if it has the files, because the write adopts it.
+                    let is_current = owner == Some(Ownership::Ours) && pem.files().into_iter().all(holds);
+                    if !is_current {
                         let entries = pem.files().into_iter().map(|(file, bytes)| (file, bytes.to_vec())).collect();
                         plan.writes.push(Write { secret: name.clone(), entries, change: None });
                     }
@@ -249,6 +274,7 @@ impl Planner<'_> {
                 return Ok(Pem { ca: ca.bundle(), ..holder.pem });
             }
             if self.now < renewal(certificate) && holder.is_issued_by(ca.authority.certificate(), self.now) {
+                // The certificate stays. The rest of its chain and the trusted CAs follow the rotation.
                 let chain = String::from_utf8_lossy(&holder.pem.certificate);
                 let own = chain.split(END_OF_CERTIFICATE).next().unwrap_or_default();
                 let certificate = ca.chain(&format!("{own}{END_OF_CERTIFICATE}\n"));
