@@ -3,7 +3,8 @@
 //! [`Client`] executes requests exactly once through any replica. It multiplexes concurrent calls over one session, and
 //! handles retries and failover itself. Every error says whether the request may have been executed; see
 //! [`ClientError::is_certain`]. [`Machine`] calls, queries and watches your own state machine. [`Kv`] has typed calls
-//! for the built-in key-value state machine. [`AdminClient`] makes admin calls to a single replica.
+//! for the built-in key-value state machine. [`ServiceAdmin`] makes admin calls to a whole service, and
+//! [`AdminClient`] to a single replica.
 //!
 //! [`Client::builder`] has all settings, including mutual TLS. For a service with the Byzantine fault model, give it
 //! [`Credentials`]. The client then signs its requests, and accepts an answer only with a valid receipt.
@@ -45,6 +46,7 @@ mod pool;
 mod report_set;
 mod rotation;
 mod routes;
+mod service_admin;
 mod signed;
 pub mod state;
 
@@ -79,6 +81,7 @@ pub use lockstep_wire::{
 pub use machine::{Machine, MachineError, Marked, Watch, WatchError, WatchOptions};
 pub use report_set::ReportSet;
 pub use routes::{Routes, Way};
+pub use service_admin::{AdminErrorKind, ServiceAdmin, ServiceAdminError};
 pub use signed::{
     Blocks, Credentials, CredentialsError, Draft, Epochs, Proven, ReceiptError, SavedReceipt, SignedAdmin,
     SignedAdminError, SigningOptions, genesis_from_json, genesis_to_json,

@@ -141,6 +141,8 @@ pub struct Faults {
     pub pages: Mutex<Vec<pages::Page>>,
     /// Long polls received. They are never answered.
     pub polls: watch::Sender<u32>,
+    /// The codes with which the next calls that need the token fail.
+    pub admin_refusals: Mutex<Vec<tonic::Code>>,
     /// Streams opened.
     pub streams: AtomicU64,
 }
@@ -472,6 +474,9 @@ impl v1::admin_server::Admin for Server {
 
 impl Server {
     fn authorize<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        if let Some(code) = self.faults.admin_refusals.lock().unwrap().pop() {
+            return Err(Status::new(code, "injected refusal"));
+        }
         let token = request.metadata().get("authorization").and_then(|token| token.to_str().ok());
         match token == Some(&format!("Bearer {TOKEN}")) {
             true => Ok(()),

@@ -9,8 +9,8 @@ use std::time::Duration;
 use lockstep_client::outbox::{Declaration, Outbox, OutboxStatus};
 use lockstep_client::proof::PublicKey;
 use lockstep_client::{
-    Activation, AdminClient, Client, ClientError, ClientOptions, Credentials, MachineError, RetentionPeriods, Routes,
-    SignedAdmin, SignedAdminError,
+    Activation, Client, ClientError, ClientOptions, Credentials, MachineError, RetentionPeriods, Routes, ServiceAdmin,
+    ServiceAdminError, SignedAdminError,
 };
 use lockstep_types::{Change, CodeId, CodeLimits, Epoch};
 
@@ -23,8 +23,6 @@ use crate::model::validate::Service;
 const QUOTA_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for a control request, which is short for the same reason.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause before a signed activation is repeated because the service is busy.
-const BUSY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The means to change one service.
 pub enum Admin {
@@ -52,21 +50,13 @@ impl Admin {
     /// Applies `change`, and returns once it has settled. A change that is already in effect succeeds. Otherwise the
     /// service rejects it unless the membership is still at `epoch`.
     pub async fn change_members(&self, change: Change, epoch: Epoch) -> Result<(), Error> {
-        match self.connect()? {
-            Connection::Direct(replica) => replica.change_members(change, epoch).await.map_err(Error::Replica)?,
-            Connection::Signed(admin) => admin.change_members(change, epoch).await.map_err(signed_error)?,
-        };
+        self.connect()?.change_members(change, epoch).await.map_err(admin_error)?;
         Ok(())
     }
 
     /// Sets the quota. `None` selects the automatic one. Idempotent.
     pub async fn set_quota(&self, bytes: Option<NonZeroU64>) -> Result<(), Error> {
-        match self.connect()? {
-            Connection::Direct(replica) => {
-                replica.with_timeout(QUOTA_TIMEOUT).set_quota(bytes).await.map_err(Error::Replica)
-            }
-            Connection::Signed(admin) => admin.set_quota(bytes).await.map_err(signed_error),
-        }
+        self.connect()?.with_timeout(QUOTA_TIMEOUT).set_quota(bytes).await.map_err(admin_error)
     }
 
     /// Sets how long keys and events are kept, which raises the feature level. Idempotent.
@@ -81,25 +71,12 @@ impl Admin {
 
     /// Stores code in the service. A Byzantine service does not check it.
     pub async fn upload_code(&self, id: CodeId, packed: Vec<u8>) -> Result<(), Error> {
-        match self.connect()? {
-            Connection::Direct(replica) => replica.upload_code(id, packed.into()).await.map_err(Error::Replica),
-            Connection::Signed(admin) => admin.upload_code(id, packed.into()).await.map_err(signed_error),
-        }
+        self.connect()?.upload_code(id, packed.into()).await.map_err(admin_error)
     }
 
     /// Activates stored code, and waits for as long as the replicas compile it. The caller must limit that time.
     pub async fn activate_code(&self, id: CodeId, limits: CodeLimits) -> Result<Activation, Error> {
-        match self.connect()? {
-            Connection::Direct(replica) => {
-                replica.activate_code_and_wait(id, limits, || true).await.map_err(Error::Replica)
-            }
-            Connection::Signed(admin) => loop {
-                match admin.activate_code(id, limits).await.map_err(signed_error)? {
-                    Activation::Compiling { .. } => tokio::time::sleep(BUSY_PAUSE).await,
-                    activation => return Ok(activation),
-                }
-            },
-        }
+        self.connect()?.activate_code(id, limits, |_explanation| {}).await.map_err(admin_error)
     }
 
     /// Returns the state of the outbox.
@@ -126,21 +103,38 @@ impl Admin {
 
     /// Authorizes or revokes a client key of a Byzantine service. Idempotent.
     pub async fn set_authorized(&self, key: PublicKey, is_authorized: bool) -> Result<(), Error> {
-        let Connection::Signed(admin) = self.connect()? else { return Ok(()) };
+        let Some(admin) = self.client()?.signed_admin() else { return Ok(()) };
         let result = if is_authorized { admin.add_client_key(key).await } else { admin.revoke_client_key(key).await };
         result.map_err(signed_error)
     }
 
-    /// Creates the client for admin calls.
-    fn connect(&self) -> Result<Connection, Error> {
+    /// Creates the client for admin calls. It does not retry, because the next reconcile decides anew.
+    fn connect(&self) -> Result<ServiceAdmin, Error> {
+        let admin = match self {
+            Admin::Direct(link) => {
+                let options = ClientOptions::new([&link.address]);
+                let options = ClientOptions { routes: link.secure(Routes::default()), ..options };
+                ServiceAdmin::connect(options, link.token.as_deref()).map_err(|error| control_error(error.into()))?
+            }
+            Admin::Signed(_, credentials) => {
+                let connected = ServiceAdmin::connect_signed(self.options(), Credentials::clone(credentials));
+                connected.map_err(|error| signed_error(error.into()))?
+            }
+        };
+        Ok(admin.without_retries())
+    }
+
+    /// Creates an ordinary client, through which control requests go.
+    fn client(&self) -> Result<Client, Error> {
         match self {
-            Admin::Direct(link) => link.connect().map(Connection::Direct).map_err(Error::Replica),
-            Admin::Signed(..) => Ok(Connection::Signed(self.client()?.signed_admin().expect("it has credentials"))),
+            Admin::Direct(_) => Client::connect(self.options()).map_err(|error| control_error(error.into())),
+            Admin::Signed(_, credentials) => Client::connect_signed(self.options(), Credentials::clone(credentials))
+                .map_err(|error| signed_error(error.into())),
         }
     }
 
-    /// Creates an ordinary client, through which control requests and all signed requests go.
-    fn client(&self) -> Result<Client, Error> {
+    /// Returns the options of a client that follows the replicas' hints, but only among the links.
+    fn options(&self) -> ClientOptions {
         let links = match self {
             Admin::Direct(link) => std::slice::from_ref(link),
             Admin::Signed(links, _) => links,
@@ -156,12 +150,7 @@ impl Admin {
         if let Some(link) = links.first() {
             routes = link.secure(routes);
         }
-        let options = ClientOptions { routes, ..ClientOptions::new(&addresses) };
-        match self {
-            Admin::Direct(_) => Client::connect(options).map_err(|error| control_error(error.into())),
-            Admin::Signed(_, credentials) => Client::connect_signed(options, Credentials::clone(credentials))
-                .map_err(|error| signed_error(error.into())),
-        }
+        ClientOptions { routes, ..ClientOptions::new(&addresses) }
     }
 
     fn outbox(&self) -> Result<Outbox, Error> {
@@ -173,9 +162,14 @@ impl Admin {
     }
 }
 
-enum Connection {
-    Direct(AdminClient),
-    Signed(SignedAdmin),
+fn admin_error(error: ServiceAdminError) -> Error {
+    match error {
+        ServiceAdminError::Replica(error) => Error::Replica(error),
+        // The crash model's client has called one replica, once.
+        ServiceAdminError::NoReplica { mut errors, .. } if errors.len() == 1 => Error::Replica(errors.remove(0)),
+        ServiceAdminError::Signed(error) => signed_error(error),
+        other => Error::Control(other.to_string()),
+    }
 }
 
 /// A timeout quotes the last response of each replica. That text changes, and a faulty replica chooses its own, so it

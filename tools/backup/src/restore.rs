@@ -6,17 +6,13 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use futures::future::{join_all, try_join_all};
-use lockstep_client::{
-    AdminClient, AdminError, Client, ClientError, ClientOptions, Code, Credentials, SignedAdmin, SignedAdminError,
-    Usage,
-};
+use lockstep_client::{AdminErrorKind, ClientOptions, Credentials, ServiceAdmin, ServiceAdminError, Usage};
 use lockstep_machine::{Executor, Export, Stats};
 use lockstep_types::import::STEPS_PER_CALL_MAX;
 use lockstep_types::{CodeLimits, Digest, FeatureLevel, ImportRefusal, ImportReply, ImportStep, ServiceId};
 use thiserror::Error;
 
-/// The pause after a failed call.
+/// The pause before steps are sent again that have arrived out of order.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The least time that the replicas get to compile imported code.
 const COMPILATION_TIMEOUT: Duration = Duration::from_secs(600);
@@ -56,6 +52,21 @@ impl Target {
 
     pub(crate) fn token(&self) -> Option<&str> {
         self.token.as_deref()
+    }
+
+    fn connect(&self) -> Result<ServiceAdmin, RestoreError> {
+        let options = self.options.clone();
+        let connected = match &self.credentials {
+            Some(credentials) => ServiceAdmin::connect_signed(options, credentials.clone()),
+            None => ServiceAdmin::connect(options, self.token()),
+        };
+        connected.map_err(|error| RestoreError::Call(error.to_string()))
+    }
+
+    async fn usages(&self) -> Result<Vec<Usage>, RestoreError> {
+        let reports = self.connect()?.status_reports().await;
+        let reports = reports.map_err(|error| RestoreError::of_call(&error, self.options.timeout))?;
+        Ok(reports.into_iter().filter_map(|report| report.usage).collect())
     }
 }
 
@@ -156,6 +167,19 @@ pub enum RestoreError {
     },
 }
 
+impl RestoreError {
+    /// Converts the error of a call that was repeated for up to `timeout`.
+    fn of_call(error: &ServiceAdminError, timeout: Duration) -> Self {
+        match error.kind() {
+            AdminErrorKind::Unavailable => RestoreError::Stalled { waited: timeout, reason: error.to_string() },
+            AdminErrorKind::Unsupported => {
+                RestoreError::Call("the replicas run a release that cannot restore; upgrade them".to_owned())
+            }
+            _ => RestoreError::Call(error.to_string()),
+        }
+    }
+}
+
 /// Imports `state` into the new service at `target`, and returns once that service executes requests. `progress`
 /// receives the number of imported parts and their total number.
 ///
@@ -180,7 +204,8 @@ pub async fn restore(
         _ => Export::new(state),
     };
     let timeout = target.options.timeout;
-    let (mut importer, parts) = (Importer::new(target, export.part_count())?, export.part_count());
+    let parts = export.part_count();
+    let mut importer = Importer { admin: target.connect()?, parts, service: target.options.service_id };
     let mut done = match importer.commit(&[export.begin()], timeout).await {
         Err(RestoreError::Refused(ImportRefusal::OtherMachine { machine })) => {
             return Err(RestoreError::OtherMachine { service: machine, state: export.machine().to_owned() });
@@ -194,7 +219,8 @@ pub async fn restore(
     };
     progress(done, parts);
 
-    let (mut remaining, mut batch) = (export.parts(), Vec::new());
+    let mut remaining = export.parts();
+    let mut batch = Vec::new();
     while done < parts {
         let is_missing = |step: &ImportStep| matches!(step, ImportStep::Part { index, .. } if *index >= done);
         batch.retain(is_missing);
@@ -216,39 +242,38 @@ pub async fn restore(
 /// Refuses what the service itself does not check: keys and events that would fill a volume, and code that the replicas
 /// would not activate for lack of memory. Restored timers may call it at once.
 async fn check_resources(state: &Executor, target: &Target) -> Result<(), RestoreError> {
-    let (stats, has_code) = (state.stats(), state.machine_status().deployment.active.is_some());
+    let stats = state.stats();
+    let has_code = state.machine_status().deployment.active.is_some();
     if !has_code && check_space(&stats, 0).is_ok() {
         return Ok(());
     }
-    let (mut importer, started) = (Importer::new(target, 0)?, Instant::now());
-    let reports = loop {
-        let replicas = Vec::from_iter(target.options.endpoints.iter().map(|_| importer.connect()));
-        let mut results = join_all(replicas.into_iter().map(|replica| async { replica?.status_report().await })).await;
-        if results.iter().any(Result::is_ok) {
-            break Vec::from_iter(results.into_iter().flatten());
-        }
-        if let Some(Err(error)) = results.pop() {
-            CallError::from(error).pause(started, target.options.timeout).await?;
-        }
-    };
-    let least = |field: fn(Usage) -> Option<u64>| {
-        let mut limits = Vec::from_iter(reports.iter().filter_map(|report| field(report.usage?)));
+    let usages = target.usages().await?;
+    let least = |field: fn(&Usage) -> Option<u64>| {
+        let mut limits: Vec<u64> = usages.iter().filter_map(field).collect();
         limits.sort_unstable();
         // A faulty replica must not prevent the restore.
-        let liars = if importer.signed.is_some() { limits.len().saturating_sub(1) / 3 } else { 0 };
+        let liars = if target.credentials.is_some() { limits.len().saturating_sub(1) / 3 } else { 0 };
         limits.get(liars).copied()
     };
+
     let needed_bytes = CodeLimits::replica_bytes(state.instance_memory_bytes());
-    if let Some(available_bytes) = least(|it| it.memory_bytes).filter(|bytes| has_code && *bytes < needed_bytes) {
+    if has_code
+        && let Some(available_bytes) = least(|usage| usage.memory_bytes)
+        && available_bytes < needed_bytes
+    {
         return Err(RestoreError::TooLittleMemory { available_bytes, needed_bytes });
     }
-    least(|it| it.capacity_bytes).map_or(Ok(()), |capacity_bytes| check_space(&stats, capacity_bytes))
+    match least(|usage| usage.capacity_bytes) {
+        Some(capacity_bytes) => check_space(&stats, capacity_bytes),
+        None => Ok(()),
+    }
 }
 
 /// Beside a state at its quota, a volume has room for tables of a quarter of that size. The service checks the state,
 /// whose explicit quota may exceed the capacity.
 fn check_space(stats: &Stats, capacity_bytes: u64) -> Result<(), RestoreError> {
-    let (bytes, quota_bytes) = (stats.snapshot_bytes - stats.reply_bytes, capacity_bytes.max(stats.state_bytes));
+    let bytes = stats.snapshot_bytes - stats.reply_bytes;
+    let quota_bytes = capacity_bytes.max(stats.state_bytes);
     if bytes > quota_bytes.saturating_add(quota_bytes / 4 + TABLE_BYTES_MIN) {
         return Err(RestoreError::TooLittleSpace { bytes, capacity_bytes });
     }
@@ -257,74 +282,35 @@ fn check_space(stats: &Stats, capacity_bytes: u64) -> Result<(), RestoreError> {
 
 /// Returns the quota of the new service, or the largest number if it reports none.
 pub(crate) async fn quota_of(target: &Target) -> Result<u64, RestoreError> {
-    let (mut importer, started) = (Importer::new(target, 0)?, Instant::now());
-    loop {
-        match async { importer.connect()?.status_report().await }.await {
-            Ok(report) => return Ok(report.usage.and_then(|usage| usage.quota_bytes).unwrap_or(u64::MAX)),
-            Err(error) => CallError::from(error).pause(started, target.options.timeout).await?,
-        }
-    }
+    let usages = target.usages().await?;
+    Ok(usages.first().and_then(|usage| usage.quota_bytes).unwrap_or(u64::MAX))
 }
 
-/// A failed call.
-enum CallError {
-    Temporary(String),
-    Permanent(String),
-}
-
-impl CallError {
-    /// Waits before the next attempt, or fails if there should be none.
-    async fn pause(self, started: Instant, timeout: Duration) -> Result<(), RestoreError> {
-        match self {
-            CallError::Permanent(reason) => Err(RestoreError::Call(reason)),
-            CallError::Temporary(reason) if started.elapsed() >= timeout => {
-                Err(RestoreError::Stalled { waited: timeout, reason })
-            }
-            CallError::Temporary(reason) => {
-                tracing::debug!(%reason, "import call failed; retrying");
-                tokio::time::sleep(RETRY_PAUSE).await;
-                Ok(())
-            }
-        }
-    }
-}
-
-/// The connection to the new service.
-struct Importer<'a> {
-    target: &'a Target,
+/// Sends the steps of one import.
+struct Importer {
+    admin: ServiceAdmin,
     parts: u64,
     /// The first reply sets it, so that all steps go to one service.
     service: Option<ServiceId>,
-    signed: Option<SignedAdmin>,
-    /// The replica that takes the calls in the crash model, and the number of connections so far.
-    replica: Option<AdminClient>,
-    connections: usize,
 }
 
-impl<'a> Importer<'a> {
-    fn new(target: &'a Target, parts: u64) -> Result<Self, RestoreError> {
-        let failed = |error: ClientError| RestoreError::Call(error.to_string());
-        if target.options.endpoints.is_empty() {
-            return Err(failed(ClientError::NoEndpoint));
-        }
-        let client = target.credentials.clone().map(|it| Client::connect_signed(target.options.clone(), it));
-        let signed = client.transpose().map_err(failed)?.and_then(|client| client.signed_admin());
-        let service = signed.as_ref().map(|admin| admin.genesis().service).or(target.options.service_id);
-        Ok(Importer { target, parts, service, signed, replica: None, connections: 0 })
-    }
-
+impl Importer {
     /// Sends steps until the first one is in effect, and returns the number of imported parts.
     async fn commit(&mut self, steps: &[ImportStep], timeout: Duration) -> Result<u64, RestoreError> {
         let started = Instant::now();
         loop {
-            let error = match self.call(steps).await {
-                Ok(replies) => match self.parts_done(replies)? {
-                    Some(done) => return Ok(done),
-                    None => CallError::Temporary("the steps arrived out of order".to_owned()),
-                },
-                Err(error) => error,
-            };
-            error.pause(started, timeout).await?;
+            let admin = self.admin.clone().with_timeout(timeout.saturating_sub(started.elapsed()));
+            let imported = admin.import(self.service, steps).await;
+            let (service, replies) = imported.map_err(|error| RestoreError::of_call(&error, timeout))?;
+            self.service = Some(service);
+            if let Some(done) = self.parts_done(replies)? {
+                return Ok(done);
+            }
+            if started.elapsed() >= timeout {
+                let reason = "the steps arrived out of order".to_owned();
+                return Err(RestoreError::Stalled { waited: timeout, reason });
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -337,55 +323,6 @@ impl<'a> Importer<'a> {
             ImportReply::Refused(ImportRefusal::Gap { .. }) => Ok(done),
             ImportReply::Refused(refusal) => Err(refusal),
         })
-    }
-
-    async fn call(&mut self, steps: &[ImportStep]) -> Result<Vec<ImportReply>, CallError> {
-        if let Some(admin) = &self.signed {
-            return Ok(try_join_all(steps.iter().map(|step| admin.import(step.clone()))).await?);
-        }
-        let replica = match self.replica.take() {
-            Some(replica) => replica,
-            None => self.connect()?,
-        };
-        let (service, replies) = replica.import(self.service, steps).await?;
-        (self.service, self.replica) = (Some(service), Some(replica));
-        Ok(replies)
-    }
-
-    /// Connects to the next endpoint. A new connection to the same name may reach another replica too.
-    fn connect(&mut self) -> Result<AdminClient, AdminError> {
-        let ClientOptions { endpoints, routes, .. } = &self.target.options;
-        let address = &endpoints[self.connections % endpoints.len()];
-        self.connections += 1;
-        AdminClient::connect_by(routes, address, self.target.token.as_deref())
-    }
-}
-
-impl From<AdminError> for CallError {
-    fn from(error: AdminError) -> Self {
-        use Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown};
-        match &error {
-            AdminError::Unreachable { .. }
-            | AdminError::Refused {
-                code: Aborted | Cancelled | DeadlineExceeded | ResourceExhausted | Unavailable | Unknown,
-                ..
-            } => CallError::Temporary(error.to_string()),
-            AdminError::Refused { code: Code::Unimplemented, address, .. } => {
-                CallError::Permanent(format!("replica {address} runs a release that cannot restore; upgrade it"))
-            }
-            _ => CallError::Permanent(error.to_string()),
-        }
-    }
-}
-
-impl From<SignedAdminError> for CallError {
-    fn from(error: SignedAdminError) -> Self {
-        match &error {
-            SignedAdminError::Unconfirmed { .. } | SignedAdminError::Client(ClientError::NeverSent { .. }) => {
-                CallError::Temporary(error.to_string())
-            }
-            _ => CallError::Permanent(error.to_string()),
-        }
     }
 }
 

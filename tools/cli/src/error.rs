@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 
-use lockstep_client::{AdminError, ClientError, Code, FailureCode, MachineError};
+use lockstep_client::{AdminError, ClientError, Code, FailureCode, MachineError, ServiceAdminError};
 use thiserror::Error;
 
 use crate::text::one_line;
@@ -112,6 +112,17 @@ impl From<AdminError> for CliError {
         match error {
             AdminError::Refused { code: Code::PermissionDenied, message, .. } => CliError::Denied(one_line(message)),
             error => CliError::failed(error),
+        }
+    }
+}
+
+impl From<ServiceAdminError> for CliError {
+    fn from(error: ServiceAdminError) -> Self {
+        match error {
+            ServiceAdminError::Replica(error @ AdminError::Refused { code: Code::PermissionDenied, .. }) => {
+                error.into()
+            }
+            error => CliError::Failed(one_line(error.to_string())),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use lockstep_api::quantity::Amount;
-use lockstep_client::{AdminError, Code, RetentionPeriods, RetentionStatus, Usage};
+use lockstep_client::{RetentionPeriods, RetentionStatus, Usage};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -118,12 +118,12 @@ pub async fn run(args: QuotaArgs) -> Result<(), CliError> {
     let mut rows = survey::survey_service(&args.service).await?;
     match &args.command {
         Some(QuotaCommand::Set { size: Setting(bytes), token }) => {
-            rows = if let Some(admin) = args.service.signed_admin()? {
-                admin.set_quota(*bytes).await.map_err(CliError::failed)?;
+            let admin = args.service.service_admin(&rows, || token.token())?;
+            admin.set_quota(*bytes).await?;
+            rows = if admin.signed().is_some() {
                 let explicit = |usage: Usage| usage.quota_bytes.filter(|_| !usage.quota_automatic);
                 survey_until(&args.service, |usage| explicit(usage) == bytes.map(NonZeroU64::get)).await?
             } else {
-                set(&args.service, &rows, &token.token()?, *bytes).await?;
                 survey::survey_service(&args.service).await?
             };
         }
@@ -163,27 +163,6 @@ async fn survey_until(service: &ServiceOptions, is_shown: impl Fn(Usage) -> bool
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Sends the change to each reachable replica in turn, until one accepts it.
-async fn set(service: &ServiceOptions, rows: &[Row], token: &str, bytes: Option<NonZeroU64>) -> Result<(), CliError> {
-    let mut tried = Vec::new();
-    for address in rows.iter().filter(|row| row.response.is_ok()).map(|row| &row.address) {
-        let client = service.admin(address, Some(token)).map_err(CliError::failed)?;
-        match client.with_timeout(service.timeout).set_quota(bytes).await {
-            Ok(()) => return Ok(()),
-            Err(
-                error @ AdminError::Refused {
-                    code: Code::Unauthenticated | Code::PermissionDenied | Code::FailedPrecondition,
-                    ..
-                },
-            ) => {
-                return Err(error.into());
-            }
-            Err(error) => tried.push(format!("{address} ({})", survey::error_message(error))),
-        }
-    }
-    Err(CliError::Failed(format!("no replica confirmed the change; tried {}", tried.join(", "))))
 }
 
 /// Returns the usage according to the replica that has applied the most blocks, or to f+1 replicas.

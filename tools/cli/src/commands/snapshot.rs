@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Args;
-use lockstep_client::{AdminError, Code};
 use lockstep_types::Height;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
@@ -12,7 +11,7 @@ use crate::CliError;
 use crate::connect::options::{ServiceOptions, TokenOptions};
 use crate::connect::survey;
 use crate::output::{OutputOptions, progress};
-use crate::view::{self, Row, agreement};
+use crate::view::{Row, agreement};
 
 /// The interval between polls of the replicas.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -37,16 +36,17 @@ pub struct SnapshotArgs {
 /// # Errors
 /// Fails if the token is missing, no replica accepts the request, or no quorum has the snapshot within the timeout.
 pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
-    let signed = args.service.signed_admin()?;
-    let token = if signed.is_some() { String::new() } else { args.token.token()? };
+    // A missing token is reported before any replica is contacted.
+    let token = if args.service.credentials.is_some() { String::new() } else { args.token.token()? };
     let started = Instant::now();
     let deadline = started + args.service.timeout;
     let rows = survey::survey_service(&args.service).await?;
-    let request = async |rows: &[Row]| match &signed {
-        Some(admin) => admin.take_snapshot().await.map_err(CliError::failed),
-        None => request_snapshot(&args.service, rows, &token, deadline).await,
+    let admin = args.service.service_admin(&rows, || Ok(token))?;
+    let request_snapshot = async || {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        admin.clone().with_timeout(remaining).take_snapshot().await
     };
-    let height = request(&rows).await?;
+    let height = request_snapshot().await?;
     let mut at_request = rows;
 
     let bar = progress::bar("replicas that have the snapshot", at_request.len() as u64);
@@ -82,40 +82,11 @@ pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
             eprintln!("lockstep: waiting for a quorum to have the snapshot at height {height}: {}", progress());
         }
         if agreement::reports(&rows).confirm(|row| may_have_skipped(&at_request, row, height)) {
-            request(&rows).await?;
+            request_snapshot().await?;
             at_request = rows;
         }
         sleep_until(deadline.min(now + POLL_INTERVAL)).await;
     }
-}
-
-/// Requests a snapshot point from each replica in turn and returns its height. The leader comes first, because the
-/// others would forward the request to it.
-pub(crate) async fn request_snapshot(
-    service: &ServiceOptions,
-    rows: &[Row],
-    token: &str,
-    deadline: Instant,
-) -> Result<Height, CliError> {
-    let leader = view::leader(rows).map(|(row, _)| &row.address);
-    let others = rows.iter().filter(|row| row.response.is_ok()).map(|row| &row.address);
-    let mut tried = Vec::new();
-    for address in leader.into_iter().chain(others.filter(|address| Some(*address) != leader)) {
-        let client = service.admin(address, Some(token)).map_err(CliError::failed)?;
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        if remaining.is_zero() {
-            tried.push(format!("{address} (not tried: the timeout expired)"));
-            continue;
-        }
-        match client.with_timeout(remaining).take_snapshot().await {
-            Ok(height) => return Ok(height),
-            Err(error @ AdminError::Refused { code: Code::Unauthenticated | Code::PermissionDenied, .. }) => {
-                return Err(error.into());
-            }
-            Err(error) => tried.push(format!("{address} ({})", survey::error_message(error))),
-        }
-    }
-    Err(CliError::Failed(format!("no replica accepted the request; tried {}", tried.join(", "))))
 }
 
 fn has_snapshot(row: &Row, height: Height) -> bool {

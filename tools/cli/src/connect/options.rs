@@ -8,7 +8,7 @@ use clap::Args;
 use lockstep_client::outbox::Outbox;
 use lockstep_client::state::State;
 use lockstep_client::{
-    AdminClient, AdminError, Client, ClientError, ClientOptions, Credentials, Epochs, Routes, SignedAdmin,
+    AdminClient, AdminError, Client, ClientError, ClientOptions, Credentials, Epochs, Routes, ServiceAdmin, SignedAdmin,
 };
 use lockstep_tls::Certificates;
 use lockstep_types::{Genesis, ServiceId};
@@ -16,6 +16,7 @@ use lockstep_types::{Genesis, ServiceId};
 use crate::CliError;
 use crate::files::trust::{read, read_epochs};
 use crate::values::{duration, host_and_port, service_id};
+use crate::view::{self, Row};
 
 /// The address of the first replica of `lockstep dev`.
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:7400";
@@ -138,6 +139,29 @@ impl ServiceOptions {
     /// Fails if an endpoint is not `host:port`.
     pub fn signed_admin(&self) -> Result<Option<SignedAdmin>, ClientError> {
         if self.credentials.is_some() { Ok(self.client()?.signed_admin()) } else { Ok(None) }
+    }
+
+    /// Creates the client that changes the service.
+    ///
+    /// It signs its requests if there are credentials. Otherwise it sends the `token` to the replicas that have
+    /// responded in `rows`. The leader comes first, because the others would forward a request to it.
+    ///
+    /// # Errors
+    /// Fails if an endpoint is not `host:port`, or the token is needed and missing.
+    pub(crate) fn service_admin(
+        &self,
+        rows: &[Row],
+        token: impl FnOnce() -> Result<String, CliError>,
+    ) -> Result<ServiceAdmin, CliError> {
+        if let Some(credentials) = &self.credentials {
+            return Ok(ServiceAdmin::connect_signed(self.client_options(), Credentials::clone(credentials))?);
+        }
+        let leader = view::leader(rows).map(|(row, _)| &row.address);
+        let responding = rows.iter().filter(|row| row.response.is_ok());
+        let mut endpoints: Vec<String> = responding.map(|row| row.address.clone()).collect();
+        endpoints.sort_by_key(|address| Some(address) != leader);
+        let options = ClientOptions { endpoints, ..self.client_options() };
+        Ok(ServiceAdmin::connect(options, Some(&token()?))?)
     }
 
     /// Returns the draft that receives the admin requests, if the command is being proposed to a council.

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use lockstep_backup::{BackupError, Service, Survey};
 use lockstep_types::{Genesis, Height};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::CliError;
-use crate::commands::snapshot;
 use crate::connect::options::{ServiceOptions, TokenOptions, known_epochs};
 use crate::connect::survey::{self, STATUS_TIMEOUT};
 use crate::view::{self, Row, agreement};
@@ -42,11 +41,10 @@ impl Source {
     }
 
     async fn commit_snapshot_point(&self) -> Result<Height, CliError> {
-        if let Some(admin) = self.options.signed_admin()? {
-            return admin.take_snapshot().await.map_err(CliError::failed);
-        }
-        let (rows, _) = find(&self.options).await?;
-        snapshot::request_snapshot(&self.options, &rows, &self.token, Instant::now() + self.options.timeout).await
+        // A signed request finds its replica itself.
+        let rows = if self.options.credentials.is_some() { Vec::new() } else { find(&self.options).await?.0 };
+        let admin = self.options.service_admin(&rows, || Ok(self.token.clone()))?;
+        Ok(admin.take_snapshot().await?)
     }
 }
 

@@ -17,6 +17,7 @@ use super::file::ProposalFile;
 use super::{connect, resolution_value, words};
 use crate::CliError;
 use crate::commands::machine::deploy::Deployer;
+use crate::connect::credentials;
 use crate::connect::options::ServiceOptions;
 use crate::files::module::Target;
 use crate::output::Output;
@@ -131,7 +132,7 @@ async fn execute(admin: &SignedAdmin, service: &ServiceOptions, request: &Bytes)
         let deployment = admin.machine_status().await.map_err(CliError::failed)?.deployment;
         let is_active = deployment.active.is_some_and(|active| active.id == id) && deployment.limits == limits;
         if deployment.version == expected_version && !is_active {
-            let deployer = Deployer { admins: Vec::new(), signed: Some(admin.clone()), timeout: service.timeout };
+            let deployer = Deployer { admin: service.service_admin(&[], || Err(credentials::missing()))? };
             let is_stored = deployer.activate(Target { id, limits }, |notice| eprintln!("lockstep: {notice}")).await?;
             return if is_stored {
                 Ok(None)

@@ -171,11 +171,7 @@ fn settings(service: &ReplicatedService) -> Value {
 }
 
 async fn has_code(deployer: &Deployer) -> bool {
-    for admin in &deployer.admins {
-        let machine = admin.status_report().await.ok().and_then(|report| report.machine);
-        if machine.is_some_and(|machine| machine.deployment.active.is_some()) {
-            return true;
-        }
-    }
-    false
+    let reports = deployer.admin.clone().without_retries().status_reports().await.unwrap_or_default();
+    let mut machines = reports.into_iter().filter_map(|report| report.machine);
+    machines.any(|machine| machine.deployment.active.is_some())
 }

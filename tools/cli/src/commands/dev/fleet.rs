@@ -15,7 +15,7 @@ use std::{fs, io};
 
 use lockstep_api::resource::{FaultModel, ReplicatedService};
 use lockstep_client::outbox::Outbox;
-use lockstep_client::{AdminClient, Client, ClientOptions, Credentials, Routes, SignedAdmin};
+use lockstep_client::{AdminClient, Client, ClientOptions, Credentials, Routes, ServiceAdmin};
 use lockstep_types::Slot;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
@@ -232,17 +232,25 @@ impl Fleet {
 
     /// Creates a client for the service. It signs with the admin key if the service is Byzantine.
     pub fn client(&self, routes: Routes) -> Result<Client, CliError> {
-        let endpoints = (0..self.len()).map(|index| self.ports.client(index).to_string());
-        let options = ClientOptions { routes: secured(routes, self.tls.as_ref()), ..ClientOptions::new(endpoints) };
+        let options = self.client_options(routes);
         Ok(match self.credentials.clone() {
             Some(credentials) => Client::connect_signed(options, credentials)?,
             None => Client::connect(options)?,
         })
     }
 
-    /// Creates a client for admin requests if the service is Byzantine.
-    pub fn signed_admin(&self) -> Result<Option<SignedAdmin>, CliError> {
-        if self.credentials.is_some() { Ok(self.client(Routes::default())?.signed_admin()) } else { Ok(None) }
+    /// Creates the client that changes the service.
+    pub fn service_admin(&self) -> Result<ServiceAdmin, CliError> {
+        let options = self.client_options(Routes::default());
+        Ok(match self.credentials.clone() {
+            Some(credentials) => ServiceAdmin::connect_signed(options, credentials)?,
+            None => ServiceAdmin::connect(options, Some(&self.read_token()?))?,
+        })
+    }
+
+    fn client_options(&self, routes: Routes) -> ClientOptions {
+        let endpoints = (0..self.len()).map(|index| self.ports.client(index).to_string());
+        ClientOptions { routes: secured(routes, self.tls.as_ref()), ..ClientOptions::new(endpoints) }
     }
 
     /// Creates the admin's client for the outbox.

@@ -48,7 +48,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use lockstep_api::resource::{Destination, ReplicatedService};
-use lockstep_client::{ReplicaStatus, UPLOAD_CODE_TIMEOUT};
+use lockstep_client::ReplicaStatus;
 use lockstep_machine::MachineKind;
 use lockstep_types::{FaultModel, Genesis};
 
@@ -305,8 +305,7 @@ async fn serve_code(
     let mut delivery = Delivery::new(fleet.outbox()?, secrets);
     fleet.supervise_until(delivery.apply(destinations)).await??;
     restore::wait(args, genesis, fleet).await?;
-    let admins = fleet.replicas.iter().map(|replica| replica.admin.clone().with_timeout(UPLOAD_CODE_TIMEOUT));
-    let deployer = Deployer { admins: admins.collect(), signed: fleet.signed_admin()?, timeout: STARTUP_TIMEOUT };
+    let deployer = Deployer { admin: fleet.service_admin()?.with_timeout(STARTUP_TIMEOUT) };
     fleet.supervise_until(code.start(&deployer)).await??;
     let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
     let examples = own_commands(&["call REQUEST", "query REQUEST", "watch", "machine status", "token USER"]);

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use lockstep_api::resource::Spec;
-use lockstep_client::{AdminClient, RetentionPeriods, SignedAdmin, SignedAdminError};
+use lockstep_client::{AdminClient, RetentionPeriods, ServiceAdmin, SignedAdminError};
 use lockstep_types::FailureCode;
 use tokio::time::{Instant, sleep};
 
@@ -12,7 +12,7 @@ use super::console::print_line;
 use super::fleet::{Fleet, StopReason};
 use crate::CliError;
 
-/// The time for which a refusal is retried. The leader refuses until every member has connected to it.
+/// The time for which a refusal is retried.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -30,36 +30,47 @@ impl Settings {
     }
 }
 
-/// Applies the settings through the replica `leader`. Without a field, the service returns to its default.
+/// Applies the settings, given that the replica `leader` leads. Without a field, the service returns to its default.
 pub async fn apply(fleet: &mut Fleet, leader: usize, settings: Settings) -> Result<(), StopReason> {
-    let admin = fleet.replicas[leader].admin.clone().with_timeout(TIMEOUT);
-    let (signed, state) = (fleet.signed_admin()?, fleet.state()?);
-    if let Some(signed) = &signed {
+    let leader = fleet.replicas[leader].admin.clone().with_timeout(TIMEOUT);
+    let admin = fleet.service_admin()?;
+    let state = fleet.state()?;
+    if let Some(signed) = admin.signed() {
         // The council may even have revoked this key.
         let status = fleet.supervise_until(signed.council(0)).await?;
-        let is_revoked = matches!(&status, Err(SignedAdminError::Failed(it)) if it.code == FailureCode::NotAuthorized);
+        let is_revoked =
+            matches!(&status, Err(SignedAdminError::Failed(failure)) if failure.code == FailureCode::NotAuthorized);
         if is_revoked || status.is_ok_and(|status| status.council.is_some()) {
             print_line!("a council governs the service, so spec.quota and spec.retention are not applied");
             return Ok(());
         }
     }
-    if let Err(error) = fleet.supervise_until(retry(|| reconcile(&admin, signed.as_ref(), settings.quota))).await? {
+
+    let set_quota = || apply_quota(&leader, &admin, settings.quota);
+    if let Err(error) = fleet.supervise_until(while_members_connect(set_quota)).await? {
         print_line!("spec.quota was not applied: {error}; try again with `lockstep quota set`");
     }
+
     let set_retention = || async {
-        let usage = admin.status_report().await.map_err(CliError::failed)?.usage;
-        if usage.and_then(|usage| usage.retention).unwrap_or_default().periods != settings.retention {
+        let usage = leader.status_report().await.map_err(CliError::failed)?.usage;
+        let current = usage.and_then(|usage| usage.retention).unwrap_or_default();
+        if current.periods != settings.retention {
             state.set_retention(settings.retention).await?;
         }
         Ok(())
     };
-    if let Err(error) = fleet.supervise_until(retry(set_retention)).await? {
+    if let Err(error) = fleet.supervise_until(while_members_connect(set_retention)).await? {
         print_line!("spec.retention was not applied: {error}");
     }
     Ok(())
 }
 
-async fn retry<F: Future<Output = Result<(), CliError>>>(attempt: impl Fn() -> F) -> Result<(), CliError> {
+/// Repeats a change even after a refusal. To a client that is final, since the leader refuses a new feature level while
+/// any member is missing. Here all members have just been started, and are about to connect.
+async fn while_members_connect<F>(attempt: impl Fn() -> F) -> Result<(), CliError>
+where
+    F: Future<Output = Result<(), CliError>>,
+{
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match attempt().await {
@@ -69,23 +80,16 @@ async fn retry<F: Future<Output = Result<(), CliError>>>(attempt: impl Fn() -> F
     }
 }
 
-async fn reconcile(
-    admin: &AdminClient,
-    signed: Option<&SignedAdmin>,
-    bytes: Option<NonZeroU64>,
-) -> Result<(), CliError> {
+async fn apply_quota(leader: &AdminClient, admin: &ServiceAdmin, bytes: Option<NonZeroU64>) -> Result<(), CliError> {
+    if bytes.is_some() {
+        return Ok(admin.set_quota(bytes).await?);
+    }
     // A needless change would raise the feature level, which rules out a return to an older release.
-    if bytes.is_none()
-        && admin.status_report().await.map_err(CliError::failed)?.usage.is_none_or(|usage| usage.quota_automatic)
-    {
+    let usage = leader.status_report().await.map_err(CliError::failed)?.usage;
+    if usage.is_none_or(|usage| usage.quota_automatic) {
         return Ok(());
     }
-    match signed {
-        Some(signed) => signed.set_quota(bytes).await.map_err(CliError::failed)?,
-        None => admin.set_quota(bytes).await.map_err(CliError::failed)?,
-    }
-    if bytes.is_none() {
-        print_line!("the quota is automatic again, because the resource has no spec.quota");
-    }
+    admin.set_quota(None).await?;
+    print_line!("the quota is automatic again, because the resource has no spec.quota");
     Ok(())
 }

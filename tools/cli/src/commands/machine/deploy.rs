@@ -1,35 +1,27 @@
-//! Uploads and activates code through any replica. `lockstep machine` and `lockstep dev` share this module.
+//! Uploads and activates code, and tells the user what takes long. `lockstep machine` and `lockstep dev` share this.
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::cell::RefCell;
 use std::time::Duration;
 
-use lockstep_client::{Activation, AdminClient, AdminError, Code, SignedAdmin, SignedAdminError};
+use lockstep_client::{Activation, ServiceAdmin};
 use lockstep_wasm::Module;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::CliError;
-use crate::connect::survey;
 use crate::files::module::{Target, short};
 use crate::text::one_line;
 
-/// The delay before a call is repeated.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The time after which a compilation is reported.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
-/// The time after which the signed activation names what it waits for. It repeats that whenever the time has doubled.
+/// The time after which the activation names what it waits for. It repeats that whenever the time has doubled.
 const EXPLANATION_DELAY: Duration = Duration::from_secs(15);
 /// The time for which the voters may compile.
 pub const COMPILE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The replicas of a service, in the order in which they are tried.
+/// Changes the code of one service.
 pub struct Deployer {
-    /// Clients that have the admin token.
-    pub admins: Vec<AdminClient>,
-    /// Replaces `admins` for the calls to a Byzantine service.
-    pub signed: Option<SignedAdmin>,
-    /// The time after which a call that keeps failing is not repeated.
-    pub timeout: Duration,
+    /// The client for that service.
+    pub admin: ServiceAdmin,
 }
 
 impl Deployer {
@@ -38,39 +30,55 @@ impl Deployer {
     /// # Errors
     /// Fails if a replica rejects the module or the token, or none accepts the call in time.
     pub async fn upload(&self, module: &Module) -> Result<(), CliError> {
-        if let Some(signed) = &self.signed {
-            return signed.upload_code(module.id(), module.packed()).await.map_err(CliError::failed);
-        }
-        self.on_any(&Cell::new(Instant::now()), |admin| admin.upload_code(module.id(), module.packed())).await
+        Ok(self.admin.upload_code(module.id(), module.packed()).await?)
     }
 
     /// Waits for the voters to compile the code, and activates it. Returns false if the service does not have the code.
-    /// If the compilation takes long, `notice` receives one message.
+    /// If that takes long, `notice` receives messages.
     ///
     /// # Errors
     /// Fails if the compilation or the migration fails, or no replica accepts the call in time.
     pub async fn activate(&self, Target { id, limits }: Target, notice: impl Fn(String)) -> Result<bool, CliError> {
-        let (started, has_noticed, name) = (Instant::now(), Cell::new(false), short(id));
-        let answered = Cell::new(started);
-        let keep_waiting = || {
-            answered.set(Instant::now());
-            if started.elapsed() >= NOTICE_DELAY && !has_noticed.replace(true) {
-                notice(format!("waiting for the replicas to compile code {name}"));
-            }
-            started.elapsed() < COMPILE_TIMEOUT
-        };
-        let activation = match &self.signed {
-            Some(signed) => activate_signed(signed, Target { id, limits }, keep_waiting, &notice).await?,
-            None => self.on_any(&answered, |admin| admin.activate_code_and_wait(id, limits, keep_waiting)).await?,
+        let name = short(id);
+        let explanation = RefCell::new(None);
+        let remember = |message: &str| *explanation.borrow_mut() = Some(one_line(message));
+        let activation = tokio::select! {
+            activation = self.admin.activate_code(id, limits, remember) => Some(activation?),
+            () = self.report_until_timeout(&name, &explanation, notice) => None,
         };
         let message = match activation {
-            Activation::Active => return Ok(true),
-            Activation::NotStored { .. } => return Ok(false),
-            Activation::Compiling { message } => format!("timed out after {COMPILE_TIMEOUT:?}: {message}"),
-            Activation::CompilationFailed { message } | Activation::MigrationFailed { message } => message,
-            other => format!("{other:?}"),
+            Some(Activation::Active) => return Ok(true),
+            Some(Activation::NotStored { .. }) => return Ok(false),
+            Some(Activation::CompilationFailed { message } | Activation::MigrationFailed { message }) => message,
+            Some(other) => format!("{other:?}"),
+            None => {
+                let cause = explanation.take().unwrap_or_else(|| "the service did not answer".to_owned());
+                format!("timed out after {COMPILE_TIMEOUT:?}: {cause}; the service may still activate it")
+            }
         };
         Err(CliError::Failed(format!("code {name} was not activated: {}", one_line(message))))
+    }
+
+    /// Tells the user what an activation waits for, and returns after [`COMPILE_TIMEOUT`]. `explanation` holds the last
+    /// reason that the service has given.
+    async fn report_until_timeout(&self, name: &str, explanation: &RefCell<Option<String>>, notice: impl Fn(String)) {
+        let started = Instant::now();
+        sleep(NOTICE_DELAY).await;
+        // A Byzantine service compiles during the first call. Any other one that has not answered may just be down.
+        if self.admin.signed().is_some() || explanation.borrow().is_some() {
+            notice(format!("waiting for the replicas to compile code {name}"));
+        }
+
+        let mut delay = EXPLANATION_DELAY;
+        while delay < COMPILE_TIMEOUT {
+            sleep_until(started + delay).await;
+            let latest = explanation.borrow().clone();
+            if let Some(message) = latest {
+                notice(message);
+            }
+            delay *= 2;
+        }
+        sleep_until(started + COMPILE_TIMEOUT).await;
     }
 
     /// Uploads and activates the module.
@@ -87,71 +95,4 @@ impl Deployer {
             ))),
         }
     }
-
-    /// Makes an idempotent call on each replica in turn, until one succeeds or refuses it permanently. The timeout
-    /// counts from `since`, which a call that makes progress may advance.
-    async fn on_any<'a, T, F>(
-        &'a self,
-        since: &Cell<Instant>,
-        call: impl Fn(&'a AdminClient) -> F,
-    ) -> Result<T, CliError>
-    where
-        F: Future<Output = Result<T, AdminError>>,
-    {
-        let mut errors = BTreeMap::new();
-        loop {
-            for admin in &self.admins {
-                match call(admin).await {
-                    Ok(result) => return Ok(result),
-                    Err(error @ AdminError::Refused { code: Code::PermissionDenied, .. }) => return Err(error.into()),
-                    Err(error) if is_final(&error) => return Err(CliError::Failed(one_line(error.to_string()))),
-                    Err(error) => errors.insert(admin.address(), survey::error_message(error)),
-                };
-            }
-            if since.get().elapsed() >= self.timeout {
-                let tried: Vec<String> = errors.iter().map(|(address, why)| format!("{address} ({why})")).collect();
-                return Err(CliError::Failed(format!("no replica accepted the request; tried {}", tried.join(", "))));
-            }
-            sleep(RETRY_DELAY).await;
-        }
-    }
-}
-
-/// Activates code in a Byzantine service. It answers nothing during a migration, so a timeout is not final.
-async fn activate_signed(
-    admin: &SignedAdmin,
-    Target { id, limits }: Target,
-    keep_waiting: impl Fn() -> bool,
-    notice: impl Fn(String),
-) -> Result<Activation, CliError> {
-    let attempts = async {
-        let (started, mut explain_after, mut is_submitted) = (Instant::now(), EXPLANATION_DELAY, false);
-        loop {
-            match admin.activate_code(id, limits).await {
-                Ok(Activation::Compiling { message }) if started.elapsed() >= explain_after => {
-                    notice(one_line(message));
-                    explain_after *= 2;
-                }
-                Ok(Activation::Compiling { .. }) => {}
-                Err(SignedAdminError::Unconfirmed { .. }) => is_submitted = true,
-                Err(SignedAdminError::Client(_)) if is_submitted => {}
-                result => return result.map_err(CliError::failed),
-            }
-            // Each attempt adds blocks to the chain, and a council's activation can wait for minutes.
-            sleep(RETRY_DELAY.max(started.elapsed() / 16)).await;
-        }
-    };
-    let timed_out = async {
-        while keep_waiting() {
-            sleep(RETRY_DELAY).await;
-        }
-    };
-    tokio::select! {
-        result = attempts => result,
-        () = timed_out => Ok(Activation::Compiling { message: "the service may still activate it".to_owned() }),
-    }
-}
-
-fn is_final(error: &AdminError) -> bool {
-    matches!(error, AdminError::Refused { code: Code::InvalidArgument | Code::Unauthenticated, .. })
 }

@@ -16,7 +16,7 @@ use crate::connect::survey;
 use crate::files::module::{self, Target};
 use crate::output::Output;
 use crate::output::progress::{self, ProgressBar};
-use crate::view::{self, Row};
+use crate::view;
 
 /// Arguments of `machine upload`.
 #[derive(Debug, Args)]
@@ -68,15 +68,9 @@ impl DeployOptions {
     async fn connect(&self, command: &str) -> Result<(Deployer, Deployment), CliError> {
         require_wasm(&self.service, command, Access::Write).await?;
         let rows = survey::survey_service(&self.service).await?;
-        let signed = self.service.signed_admin()?;
-        let token = signed.is_none().then(|| self.token.token()).transpose()?;
-        let leader = view::leader(&rows).map(|(row, _)| &row.address);
-        let mut reachable: Vec<&Row> = rows.iter().filter(|row| row.response.is_ok()).collect();
-        reachable.sort_by_key(|row| Some(&row.address) != leader);
-        let admins = reachable.into_iter().map(|row| self.service.admin(&row.address, token.as_deref()));
-        let admins = admins.collect::<Result<_, _>>().map_err(CliError::failed)?;
+        let admin = self.service.service_admin(&rows, || self.token.token())?;
         let deployment = view::machine(&rows).map(|machine| machine.deployment.clone()).unwrap_or_default();
-        Ok((Deployer { admins, signed, timeout: self.service.timeout }, deployment))
+        Ok((Deployer { admin }, deployment))
     }
 
     fn target(&self, id: CodeId, deployment: &Deployment) -> Target {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use lockstep_client::{AdminClient, AdminError, Code, MemberStatus, Membership, ReplicaStatus, Role};
+use lockstep_client::{AdminClient, AdminError, MemberStatus, Membership, ReplicaStatus};
 use lockstep_types::{Change, Epoch, Genesis, Height, Slot};
 use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -222,8 +222,7 @@ fn membership_epoch(leader: &ReplicaStatus) -> Result<Epoch, CliError> {
     known.ok_or_else(|| CliError::failed("the leader did not report its membership; try again"))
 }
 
-/// Sends a membership change to the current leader. Retries until the change is settled, it is permanently rejected, or
-/// the deadline passes.
+/// Sends a membership change to the leader. Retries until the change is settled, it is refused, or the deadline passes.
 async fn change(
     service: &ServiceOptions,
     token: &str,
@@ -231,37 +230,10 @@ async fn change(
     epoch: Epoch,
     deadline: Instant,
 ) -> Result<(Membership, Slot), CliError> {
-    loop {
-        let rows = survey::survey_service(service).await?;
-        let last_error = match view::require_leader(&rows) {
-            Err(error) => error,
-            Ok((row, _)) => {
-                let client = service.admin(&row.address, Some(token)).map_err(CliError::failed)?;
-                match client.change_members(change, epoch).await {
-                    Ok(result) => return Ok(result),
-                    Err(error) if is_final(&client, &error).await => return Err(error.into()),
-                    Err(error) => CliError::failed(error),
-                }
-            }
-        };
-        let now = Instant::now();
-        if now >= deadline {
-            return Err(last_error);
-        }
-        sleep_until(deadline.min(now + POLL_INTERVAL)).await;
-    }
-}
-
-/// Returns `true` if a retry cannot help. A failed precondition is permanent only if the replica is still the leader.
-async fn is_final(client: &AdminClient, error: &AdminError) -> bool {
-    match error {
-        AdminError::Unreachable { .. }
-        | AdminError::Refused { code: Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled, .. } => false,
-        AdminError::Refused { code: Code::FailedPrecondition, .. } => {
-            client.status().await.is_ok_and(|status| status.role == Role::Leader)
-        }
-        AdminError::Refused { .. } | AdminError::Other { .. } => true,
-    }
+    let rows = survey::survey_service(service).await?;
+    let admin = service.service_admin(&rows, || Ok(token.to_owned()))?;
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    Ok(admin.with_timeout(remaining).change_members(change, epoch).await?)
 }
 
 /// Returns the leader's status entry for a member, if the member has caught up to `head`.
@@ -374,7 +346,7 @@ pub(super) fn print_result(output: Output, named: &Named, now: &Membership, suff
 
 #[cfg(test)]
 mod tests {
-    use lockstep_client::SnapshotsStatus;
+    use lockstep_client::{Role, SnapshotsStatus};
     use lockstep_types::{ReplicaId, ServiceId};
 
     use super::*;
