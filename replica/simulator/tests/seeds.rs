@@ -125,6 +125,12 @@ fn regression_seeds_pass() {
     run_all([159_547], Scenario::Short, &[]);
     // The last intact copy of a piece is in a snapshot whose installation a crash has interrupted.
     run_all([162_786, 175_734], Scenario::Short, &[]);
+    // A replica has lost a manifest together with its inventory, and has the last copy of a chunk or a block.
+    run_all([208_996, 230_776, 232_496], Scenario::Short, &[]);
+    // A former leader has fetched its own block back after a vote. Replacing that block loses nothing.
+    run_all([220_121], Scenario::Short, &[]);
+    // A transient error hits the read of the last copy of a block, while the log is being repaired.
+    run_all([5_238], Scenario::Chaos, &[]);
 }
 
 #[test]

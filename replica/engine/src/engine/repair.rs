@@ -30,6 +30,8 @@ impl<D: Disk> Engine<D> {
             && !planted!("no-snapshot-for-lost-block")
         {
             self.snapshots.fetch_covering(height, applied, &self.model);
+            // The local record may also be the last copy.
+            self.log.retry_unreadable_detached();
         }
         while let Some((peer, block)) = self.block_repair.next_request(now) {
             self.serve_block(now, peer, block);

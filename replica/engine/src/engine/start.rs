@@ -191,7 +191,7 @@ impl<D: Disk> Engine<D> {
         })?;
         snapshots.complete_inventory(&*disk);
         if let Model::Crash(crash) = &mut model {
-            damage.extend(crash.examine_directory(&*disk, &listed, genesis, log.watermark()));
+            damage.extend(crash.examine_directory(&*disk, &listed, genesis, &log));
         }
         // This write comes last. From now on, the absence of any file that startup creates counts as damage.
         identity.record_log_created(&*disk)?;

@@ -43,11 +43,22 @@ pub(super) struct Candidate {
     pub locations: VecDeque<Option<Location>>,
     /// The locations of the blocks' commit records, in the Byzantine model.
     pub commits: VecDeque<Option<Location>>,
+    /// The highest view among the votes that have been replayed.
+    voted: Option<View>,
+    /// True if the last block was written after a vote for a later view than its own.
+    pub is_head_late: bool,
 }
 
 impl Candidate {
     pub fn new(base: Recovered) -> Self {
-        Candidate { recovered: base, installed: false, locations: VecDeque::new(), commits: VecDeque::new() }
+        Candidate {
+            recovered: base,
+            installed: false,
+            locations: VecDeque::new(),
+            commits: VecDeque::new(),
+            voted: None,
+            is_head_late: false,
+        }
     }
 
     pub fn replay_block(&mut self, header: &BlockHeader, hash: Digest, location: Location, commit: Option<Location>) {
@@ -57,6 +68,14 @@ impl Candidate {
             self.commits.truncate(self.locations.len());
             self.locations.push_back(Some(location));
             self.commits.extend(commit.map(Some));
+            self.is_head_late = self.voted > Some(header.view);
+        }
+    }
+
+    fn replay_hard_state(&mut self, hard_state: HardState) {
+        self.recovered.hard_state(hard_state);
+        if let HardState::Timeout(view) = hard_state {
+            self.voted = self.voted.max(Some(view));
         }
     }
 
@@ -94,7 +113,7 @@ pub(super) fn replay_record(
         kind @ (TIMEOUT | LEAD) => {
             let view = view()?;
             let hard_state = if kind == TIMEOUT { HardState::Timeout(view) } else { HardState::Lead(view) };
-            candidates.iter_mut().for_each(|candidate| candidate.recovered.hard_state(hard_state));
+            candidates.iter_mut().for_each(|candidate| candidate.replay_hard_state(hard_state));
         }
         BASE => {
             let block = Reader::decode(record.payload.clone(), read_reference).map_err(|error| error.to_string())?;

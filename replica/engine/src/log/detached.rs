@@ -60,6 +60,8 @@ pub(super) struct Detached {
     goal: Option<(BlockRef, BlockId)>,
     /// That head, also after the walk has been given up.
     former_head: Option<BlockRef>,
+    /// The block that was intact at the start, but has failed to read since.
+    unreadable: Option<(Digest, Stored)>,
 }
 
 impl Detached {
@@ -86,10 +88,17 @@ impl Detached {
         lower.filter(|parent| parent.is_detached_from(chain))
     }
 
-    /// Forgets a block that has turned out to be unreadable, so that the walk finds it missing.
-    pub fn remove(&mut self, hash: Digest) {
-        self.blocks.remove(&hash);
+    /// Takes out a block that has turned out to be unreadable, so that the walk finds it missing.
+    pub fn mark_unreadable(&mut self, hash: Digest) {
+        self.unreadable = self.blocks.remove(&hash).map(|stored| (hash, stored));
         self.restart_walk();
+    }
+
+    /// Puts that block back, so that the next restore reads it again.
+    pub fn retry_unreadable(&mut self) {
+        if let Some((hash, stored)) = self.unreadable.take() {
+            self.insert(hash, stored);
+        }
     }
 
     /// Forgets the blocks for which `is_needed` does not hold.
@@ -111,7 +120,9 @@ impl Detached {
 
     /// Returns the lowest segment that holds one of the blocks.
     pub fn first_segment(&self) -> Option<u64> {
-        self.blocks.values().filter_map(|stored| stored.records).map(|records| records.block.segment()).min()
+        let unreadable = self.unreadable.iter().map(|(_, stored)| stored);
+        let records = self.blocks.values().chain(unreadable).filter_map(|stored| stored.records);
+        records.map(|records| records.block.segment()).min()
     }
 
     /// Returns `from` and its ancestors, highest first. The last item is the first block that is not here.

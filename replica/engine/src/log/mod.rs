@@ -96,6 +96,7 @@ pub struct Log<D: Disk> {
     base: Height,
     /// The kind of base that the log had when it was opened.
     base_kind: BaseKind,
+    was_head_late: bool,
     /// The torn tail that was discarded when the log was opened.
     torn: Option<TornTail>,
     /// The metadata corruption that was repaired when the log was opened.
@@ -324,6 +325,11 @@ impl<D: Disk> Log<D> {
         self.release_replaced();
         self.certified.on_durable(last);
         last
+    }
+
+    /// Returns whether the start found a vote for a later view before the record of the last block.
+    pub fn was_head_late(&self) -> bool {
+        self.was_head_late
     }
 
     /// Returns the highest watermark that the log has reached, including the batch being synced.

@@ -139,7 +139,7 @@ impl<D: Disk> OpenWal<D> {
     ) -> Result<(Log<D>, Recovered, PeerRecords), LogError> {
         let saved = self.saved_metadata(target)?;
         let OpenWal { disk, wal, mut metadata, mut peer_records, mut certified, mut copies, .. } = self;
-        let Candidate { mut recovered, locations, commits, installed } = chosen;
+        let Candidate { mut recovered, locations, commits, installed, is_head_late, .. } = chosen;
         if !recovered.committed(newest) {
             return Err(LogError::SnapshotNotInLog { snapshot: newest });
         }
@@ -193,6 +193,7 @@ impl<D: Disk> OpenWal<D> {
             segment_bytes: self.options.segment_bytes,
             base: base.height,
             base_kind,
+            was_head_late: is_head_late,
             torn: self.torn_tail,
             repaired: self.repaired,
             unread: BTreeSet::new(),

@@ -82,7 +82,7 @@ impl<D: Disk> Log<D> {
         let mut path = self.detached.path_from(chain);
         let (hash, Stored { header, .. }) = path.pop().expect("the goal outranks the head");
         let Some(last) = self.read_detached(BlockId { height: header.height, hash }) else {
-            self.detached.remove(hash);
+            self.detached.mark_unreadable(hash);
             return None;
         };
 
@@ -101,6 +101,11 @@ impl<D: Disk> Log<D> {
         }
         let headers = path.into_iter().map(|(hash, stored)| (stored.header, hash)).collect();
         Some((RestoredBlocks { headers, last: last.block }, last.certificate))
+    }
+
+    /// Gives the block that [`Self::restore`] could not read another try. The error may have been transient.
+    pub(crate) fn retry_unreadable_detached(&mut self) {
+        self.detached.retry_unreadable();
     }
 
     /// Reads the detached blocks that the replica had before the damage, and that `chain` has replaced, lowest first.

@@ -7,7 +7,8 @@
 //! name. The list may be incomplete, and a replica can run without it. The file is one sector that is overwritten in
 //! place, which works even on a full disk. It holds the format version, one line per name, zero padding and a digest.
 //!
-//! One line may be a [mark](stand_in_mark) instead of a name. Releases up to 0.1.2 report it once as a missing file.
+//! A line may be a mark ([`stand_in_mark`], [`UNKNOWN_LOSS_MARK`]) instead of a name. Releases up to 0.1.2 report a mark
+//! once as a missing file.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -24,6 +25,9 @@ pub const FILE: &str = "inventory";
 
 /// The size of the file without its digest. It fits 15 names, and at most four snapshots are kept.
 const BYTES: usize = 480;
+
+/// The line which says that a manifest of unknown height may be lost. It sorts before the names, so it always fits.
+pub(crate) const UNKNOWN_LOSS_MARK: &str = "a-manifest-may-be-lost";
 
 /// Returns the line which says that the log's base does not imply an agreement on the snapshot at this height.
 pub(crate) fn stand_in_mark(height: Height) -> String {

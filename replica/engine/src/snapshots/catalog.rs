@@ -434,6 +434,14 @@ impl Catalog {
         self.lost_manifest = Some(self.lost_manifest.map_or(height, |lost| lost.min(height)));
     }
 
+    /// Records that a manifest of unknown height may be lost, and assumes the worst. It may have been the log's base,
+    /// below all others. It may also have been the newest, so its chunks stay until a still newer snapshot is agreed.
+    pub(super) fn record_unknown_loss(&mut self) {
+        let newest = self.entries.last().map_or(Height::ZERO, Entry::height);
+        self.unreplaced.insert(inventory::UNKNOWN_LOSS_MARK.to_owned(), newest.next());
+        self.lost_manifest = Some(Height::ZERO);
+    }
+
     /// Drops the snapshots below the retention floor and the outdated extra ones, unless they are `in_use`. Then drops
     /// the excess over `max`.
     pub(super) fn prune(&mut self, max: usize, in_use: impl Fn(Height) -> bool) -> Pruned {

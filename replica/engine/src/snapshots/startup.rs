@@ -111,11 +111,19 @@ impl Snapshots {
                 for file in listed.iter().filter(|file| manifest::is_snapshot_file(file) && !files.contains(file)) {
                     self.record_lost_manifest(file, &SnapshotError::Missing { file: file.clone() });
                 }
+                if listed.contains(inventory::UNKNOWN_LOSS_MARK) {
+                    self.catalog.record_unknown_loss();
+                }
                 self.listed_at_start = Some(listed);
             }
             Err(damage) => {
                 self.unreported.extend(must_exist.then_some(damage));
-                self.listed_at_start = self.catalog.orphan().is_none().then(BTreeSet::new);
+                // Without the inventory, the only trace of a deleted manifest is a chunk that no other one names.
+                let has_orphan = self.catalog.orphan().is_some();
+                if has_orphan && must_exist {
+                    self.catalog.record_unknown_loss();
+                }
+                self.listed_at_start = (!has_orphan).then(BTreeSet::new);
             }
         }
     }

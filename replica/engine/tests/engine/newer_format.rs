@@ -169,13 +169,17 @@ fn manifest_of_a_newer_format_is_refused() {
 #[test]
 fn garbled_manifest_is_damage_not_a_newer_format() {
     let folder = thaw();
+    let start = || {
+        let disk = Arc::new(FileDisk::open(folder.path()).unwrap());
+        let identity = Identity::start(&*disk, [9; 16]).unwrap();
+        let options = EngineOptions { wal: WAL, block_bytes: 8 << 10, ..EngineOptions::default() };
+        Engine::start(disk, &identity, options, Moment::from_micros(1)).unwrap()
+    };
+    // The fixture has no inventory, which would be a second damage. A start writes one.
+    drop(start());
     let file = newest_manifest(folder.path());
     fs::write(folder.path().join(file), b"rotten through and through").unwrap();
-    let disk = Arc::new(FileDisk::open(folder.path()).unwrap());
-    let identity = Identity::start(&*disk, [9; 16]).unwrap();
-    let options = EngineOptions { wal: WAL, block_bytes: 8 << 10, ..EngineOptions::default() };
-    let engine = Engine::start(disk, &identity, options, Moment::from_micros(1)).unwrap();
-    let snapshots = engine.status(Moment::from_micros(1)).snapshots;
+    let snapshots = start().status(Moment::from_micros(1)).snapshots;
     assert_eq!(snapshots.newest, Some(Height::new(53)));
     assert!(snapshots.last_error.is_some_and(|error| error.contains("is not a valid manifest of this service")));
 }

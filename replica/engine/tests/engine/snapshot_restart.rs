@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::group::volume::Condition;
 use crate::group::{Group, slot, with_laggard};
-use lockstep_engine::snapshot_files::manifest::{Snapshot, is_manifest};
+use lockstep_engine::snapshot_files::manifest::{Snapshot, chunk_digest, chunk_file, is_manifest};
 use lockstep_engine::snapshot_files::{agreed, inventory};
 use lockstep_engine::{EngineOptions, Event, Job, JobDone, PeerMessage, SnapshotError};
 use lockstep_types::{Epoch, Height};
@@ -139,8 +139,13 @@ fn block_of_an_interrupted_installation_is_logged_before_it_is_acknowledged() {
     for file in group.files(laggard, is_manifest).iter().rev().skip(1) {
         fs::remove_file(group.folder(laggard).join(file)).unwrap();
     }
-    // A replica that knows of the loss would recover its log instead.
+    // A replica that finds any trace of the loss would recover its log instead.
     fs::remove_file(group.folder(laggard).join(inventory::FILE)).unwrap();
+    let installed = group.manifests(laggard).pop().unwrap();
+    let used: Vec<String> = installed.chunks.iter().map(|chunk| chunk_file(chunk.digest)).collect();
+    for file in group.files(laggard, |file| chunk_digest(file).is_some() && !used.iter().any(|name| name == file)) {
+        fs::remove_file(group.folder(laggard).join(file)).unwrap();
+    }
 
     let head = group.status(leader).head;
     let acknowledged = |group: &Group| group.status(leader).members[laggard as usize - 1].acknowledged;
@@ -290,7 +295,6 @@ fn check_loss_of_oldest_manifest(lose: fn(std::path::PathBuf) -> std::io::Result
     assert_eq!(group.status(1).snapshots.agreed, Some(base));
     group.down(1);
     lose(group.folder(1).join(&group.files(1, is_manifest)[0])).unwrap();
-    let knows_of_loss = group.folder(1).join(inventory::FILE).exists();
     for start in 0..4 {
         group.down(1);
         if start == 3 {
@@ -299,8 +303,8 @@ fn check_loss_of_oldest_manifest(lose: fn(std::path::PathBuf) -> std::io::Result
         }
         group.up(1);
         assert_eq!(group.status(1).snapshots.agreed, None);
-        // A replica that knows of the loss keeps the blocks between the two snapshots for its peers.
-        assert!(!knows_of_loss || start == 3 || group.status(1).snapshots.log_begins_above == Height::ZERO);
+        // The replica keeps the blocks between the two snapshots for its peers.
+        assert_eq!(group.status(1).snapshots.log_begins_above, Height::ZERO);
         // A failed write makes the replica remove the files that it does not need.
         let error = SnapshotError::Missing { file: "a chunk".to_owned() };
         group.deliver(1, Event::Job(JobDone::NotTaken(error)));

@@ -10,7 +10,7 @@ use crate::damage::Damage;
 use crate::jobs::Job;
 use crate::log::Log;
 use crate::model::Context;
-use crate::rollback::{CopyCheck, LostBlocks, RollbackStatus, Watermark, origin};
+use crate::rollback::{CopyCheck, LostBlocks, RollbackStatus, origin};
 
 impl Crash {
     /// Finds out whether the directory is a copy, and which files with lost blocks it has. This must precede the first
@@ -20,10 +20,10 @@ impl Crash {
         disk: &impl Disk,
         files: &[String],
         genesis: &Genesis,
-        own: Watermark,
+        log: &Log<impl Disk>,
     ) -> Option<Damage> {
         let is_key_value = genesis.machine.starts_with("KeyValue");
-        self.lost_blocks = LostBlocks::new(own, self.rollback.records(), files, is_key_value, &self.consensus);
+        self.lost_blocks = LostBlocks::new(log, self.rollback.records(), files, is_key_value, &self.consensus);
         let is_copy = origin::is_copy(disk);
         if is_copy == Ok(true) && !planted!("copy-votes") {
             self.consensus.start_copy_check();

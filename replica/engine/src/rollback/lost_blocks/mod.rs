@@ -82,15 +82,15 @@ pub(crate) struct LostBlocks {
 }
 
 impl LostBlocks {
-    /// Creates the component at startup. `own` and `records` come from the log, and `files` are those of the disk.
+    /// Creates the component at startup. The `records` come from the `log`, and `files` are those of the disk.
     pub fn new(
-        own: Watermark,
+        log: &Log<impl Disk>,
         records: &PeerRecords,
         files: &[String],
         is_key_value: bool,
         consensus: &impl ConsensusView,
     ) -> Self {
-        let on_quorum = highest_on_quorum(own, records, consensus);
+        let on_quorum = highest_on_quorum(log, records, consensus);
         LostBlocks { on_quorum, is_key_value, files: file::among(files), ..LostBlocks::default() }
     }
 
@@ -272,11 +272,13 @@ fn collect_bounded(blocks: impl Iterator<Item = Block>) -> Vec<Block> {
 
 /// Returns the highest block of the head's view that a quorum had before any of them voted for a later view. Every
 /// later certificate includes one of those votes, so no correct election can replace that block.
-fn highest_on_quorum(own: Watermark, records: &PeerRecords, consensus: &impl ConsensusView) -> Option<Rank> {
+fn highest_on_quorum(log: &Log<impl Disk>, records: &PeerRecords, consensus: &impl ConsensusView) -> Option<Rank> {
     let head = consensus.chain().head();
     let me = consensus.me();
-    // A leader has its blocks before it votes again.
-    if own.voted > head.view && head.view.leader != me {
+    // A leader has its blocks before it votes again, unless it crashed before its sync and has fetched them back.
+    let has_voted_since = log.watermark().voted > head.view;
+    let had_head_before = head.view.leader == me && !log.was_head_late();
+    if has_voted_since && !had_head_before {
         return None;
     }
     let mut heights: Vec<(Slot, Height)> = vec![(me, head.height)];
