@@ -207,7 +207,7 @@ impl<D: Disk> Engine<D> {
         })?;
         snapshots.complete_inventory(&*disk);
         if let Model::Crash(crash) = &mut model
-            && let Some(repaired) = crash.examine_directory(&*disk, &listed, genesis, log.watermark())
+            && let Some(repaired) = crash.examine_directory(&*disk, &listed, genesis, &log)
         {
             damage.push(repaired);
         }

@@ -43,11 +43,22 @@ pub(super) struct CandidateChain {
     pub locations: VecDeque<Option<Location>>,
     /// The locations of the blocks' commit records, in the Byzantine model.
     pub commits: VecDeque<Option<Location>>,
+    /// The highest view among the votes that have been replayed.
+    voted: Option<View>,
+    /// True if the last block was written after a vote for a later view than its own.
+    pub is_head_late: bool,
 }
 
 impl CandidateChain {
     pub fn new(base: Recovered) -> Self {
-        CandidateChain { recovered: base, installed: false, locations: VecDeque::new(), commits: VecDeque::new() }
+        CandidateChain {
+            recovered: base,
+            installed: false,
+            locations: VecDeque::new(),
+            commits: VecDeque::new(),
+            voted: None,
+            is_head_late: false,
+        }
     }
 
     /// Puts a block on the chain if it fits there. It replaces all blocks at its height or above.
@@ -62,6 +73,14 @@ impl CandidateChain {
         self.locations.push_back(Some(location));
         if commit.is_some() {
             self.commits.push_back(commit);
+        }
+        self.is_head_late = self.voted > Some(header.view);
+    }
+
+    fn replay_hard_state(&mut self, hard_state: HardState) {
+        self.recovered.hard_state(hard_state);
+        if let HardState::Timeout(view) = hard_state {
+            self.voted = self.voted.max(Some(view));
         }
     }
 
@@ -99,7 +118,7 @@ pub(super) fn replay_record(
             reader.finish("hard state").map_err(|error| error.to_string())?;
             let hard_state = if kind == TIMEOUT { HardState::Timeout(view) } else { HardState::Lead(view) };
             for candidate in candidates {
-                candidate.recovered.hard_state(hard_state);
+                candidate.replay_hard_state(hard_state);
             }
         }
         BASE => {

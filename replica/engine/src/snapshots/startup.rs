@@ -119,6 +119,9 @@ impl Snapshots {
                 for file in listed.iter().filter(|file| manifest::is_snapshot_file(file) && !files.contains(file)) {
                     self.record_lost_manifest(file, &SnapshotError::Missing { file: file.clone() });
                 }
+                if listed.contains(inventory::UNKNOWN_LOSS_MARK) {
+                    self.catalog.record_unknown_loss();
+                }
                 self.listed_at_start = Some(listed);
             }
             Err(damage) => {
@@ -127,6 +130,9 @@ impl Snapshots {
                 }
                 // Without the inventory, only a chunk that no snapshot uses shows that a manifest may be lost.
                 let may_have_lost_manifest = self.catalog.orphan().is_some();
+                if may_have_lost_manifest && must_exist {
+                    self.catalog.record_unknown_loss();
+                }
                 self.listed_at_start = if may_have_lost_manifest { None } else { Some(BTreeSet::new()) };
             }
         }
