@@ -48,8 +48,8 @@ use crate::model::object;
 use crate::model::validate::Defaults;
 use crate::runtime::args::{Args, LogFormat};
 use crate::runtime::controller;
-use crate::runtime::lease::Lease;
-use crate::runtime::readiness::Needs;
+use crate::runtime::lease::LeaderElector;
+use crate::runtime::readiness::ReadinessCheck;
 
 /// The maximum number of open connections to the port for metrics and probes.
 const METRICS_CONNECTIONS_MAX: usize = 256;
@@ -121,8 +121,8 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     let lease = (!args.no_leader_election).then(|| (lease_namespace.clone(), args.lease_name.clone()));
     let readiness = Readiness::default();
     readiness.set(Some("the operator is starting"));
-    let needs = Needs { client: client.clone(), namespace: args.namespace.clone(), lease };
-    tokio::spawn(needs.watch(readiness.clone()));
+    let readiness_check = ReadinessCheck { client: client.clone(), namespace: args.namespace.clone(), lease };
+    tokio::spawn(readiness_check.watch(readiness.clone()));
     tokio::spawn(server.with_readiness(readiness).serve(metrics.registry()));
 
     let identity = args.identity.clone().unwrap_or_else(|| format!("lockstep-operator-{:08x}", rand::random::<u32>()));
@@ -157,7 +157,7 @@ async fn run(args: Args) -> Result<ExitCode, String> {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let lease = Lease::new(client.clone(), &lease_namespace, &args.lease_name, &identity);
+    let lease = LeaderElector::new(client.clone(), &lease_namespace, &args.lease_name, &identity);
     tokio::select! {
         () = stopped(stopping.clone()) => return Ok(ExitCode::SUCCESS),
         () = lease.acquire() => tracing::info!(namespace = %lease_namespace, name = %args.lease_name, "holding the lease"),

@@ -157,7 +157,7 @@ pub fn status(
     let mut list = List::new(&previous.conditions, service.generation, now);
     let bootstrapping = is_bootstrapping(service, main, now);
     if let Decision::Wait(wait) = main
-        && wait.is_absence()
+        && wait.expects_no_replicas()
     {
         stopped(&mut list, service, wait);
     } else {

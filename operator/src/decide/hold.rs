@@ -9,7 +9,7 @@ use crate::model::problem::Problem;
 
 /// The reason why a service cannot use the pod template that its spec asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Block {
+pub enum HoldCause {
     /// This Secret of a former resource is about to be deleted.
     Former(String),
     /// An administrator must correct the certificates.
@@ -24,7 +24,7 @@ pub enum Block {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hold {
     /// What is wrong.
-    pub cause: Block,
+    pub cause: HoldCause,
     /// True if a replica may be unable to start with the template.
     pub prevents_restarts: bool,
 }
@@ -44,10 +44,10 @@ impl Hold {
             return None;
         }
         Some(match self.cause.clone() {
-            Block::Former(name) => Decision::Wait(Wait::FormerObject { kind: Kind::Secret, name, overdue: false }),
-            Block::Problem(problem) => Decision::Refuse(Refusal::Tls(problem)),
-            Block::Untried(obstacle) => Decision::Wait(Wait::Trial(obstacle)),
-            Block::TrialFailed(finding) => Decision::Refuse(Refusal::TrialFailed(finding)),
+            HoldCause::Former(name) => Decision::Wait(Wait::FormerObject { kind: Kind::Secret, name, overdue: false }),
+            HoldCause::Problem(problem) => Decision::Refuse(Refusal::Tls(problem)),
+            HoldCause::Untried(obstacle) => Decision::Wait(Wait::Trial(obstacle)),
+            HoldCause::TrialFailed(finding) => Decision::Refuse(Refusal::TrialFailed(finding)),
         })
     }
 }
@@ -69,8 +69,8 @@ mod tests {
         let problem = Problem { reason: Reason::CertificateInvalid, message: "expired".into() };
         let wait = Wait::FormerObject { kind: Kind::Secret, name: "old".into(), overdue: false };
         for (cause, instead) in [
-            (Block::Former("old".into()), Decision::Wait(wait)),
-            (Block::Problem(problem.clone()), Decision::Refuse(Refusal::Tls(problem))),
+            (HoldCause::Former("old".into()), Decision::Wait(wait)),
+            (HoldCause::Problem(problem.clone()), Decision::Refuse(Refusal::Tls(problem))),
         ] {
             for prevents_restarts in [false, true] {
                 let hold = Hold { cause: cause.clone(), prevents_restarts };

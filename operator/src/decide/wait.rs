@@ -89,7 +89,7 @@ impl Wait {
     }
 
     /// Returns true if the resource asks for no replicas, so that it is not expected to be ready.
-    pub fn is_absence(&self) -> bool {
+    pub fn expects_no_replicas(&self) -> bool {
         matches!(self, Wait::Stopping(_) | Wait::Stopped | Wait::Left)
     }
 

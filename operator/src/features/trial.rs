@@ -13,7 +13,7 @@ use kube::{Api, ResourceExt};
 use crate::build::trial::{self, REVISION, TRIAL_OF};
 use crate::cluster::error::Error;
 use crate::cluster::namespace::{Cluster, explain};
-use crate::decide::hold::{Block, Hold};
+use crate::decide::hold::{Hold, HoldCause};
 use crate::model::object::{REPLICA_CONTAINER, annotation, controller};
 use crate::model::observed::{self, Observed};
 use crate::model::validate::Service;
@@ -60,7 +60,7 @@ impl Trial {
             return None;
         }
         let result = self.advance(cluster, observed, due, now).await;
-        let cause = result.unwrap_or_else(|error| Some(Block::Untried(Some(explain(&error)))));
+        let cause = result.unwrap_or_else(|error| Some(HoldCause::Untried(Some(explain(&error)))));
         // A trial pod that is left over holds nothing back if no replica is to be replaced.
         match (subject, cause) {
             (Some(_), Some(cause)) => Some(Hold { cause, prevents_restarts: true }),
@@ -76,7 +76,7 @@ impl Trial {
         observed: &Observed,
         due: Option<Subject<'_>>,
         now: Instant,
-    ) -> Result<Option<Block>, Error> {
+    ) -> Result<Option<HoldCause>, Error> {
         let service = cluster.service;
         self.is_absent = false;
         let mut pods = cluster.pods(&format!("{TRIAL_OF}={}", service.name)).await?;
@@ -104,7 +104,7 @@ impl Trial {
             cluster.delete::<Pod>(&pod.name_any()).await?;
         }
         // The rollout waits until the pods are gone, even after a trial that has passed.
-        Ok(Some(Block::Untried(None)))
+        Ok(Some(HoldCause::Untried(None)))
     }
 
     /// Creates the pod. If the API server keeps rejecting it, the trial is skipped, or no rollout could ever proceed.
@@ -114,10 +114,10 @@ impl Trial {
         observed: &Observed,
         Subject { ordinal, revision }: Subject<'_>,
         now: Instant,
-    ) -> Result<Option<Block>, Error> {
+    ) -> Result<Option<HoldCause>, Error> {
         let service = cluster.service;
         let set = observed.stateful_set().and_then(|set| set.spec.as_ref());
-        let Some(set) = set else { return Ok(Some(Block::Untried(None))) };
+        let Some(set) = set else { return Ok(Some(HoldCause::Untried(None))) };
         let nodes = volume_nodes(cluster, observed, ordinal).await?;
         let whole = trial::pod(service, &set.template, revision, nodes);
         let reduced = trial::reduce_requests(whole.clone(), observed.details.pods.get(&ordinal));
@@ -139,7 +139,7 @@ impl Trial {
                 Ok(None)
             }
             Err(error) => Err(error),
-            Ok(()) => Ok(Some(Block::Untried(None))),
+            Ok(()) => Ok(Some(HoldCause::Untried(None))),
         }
     }
 }
@@ -176,12 +176,12 @@ fn has_started(pod: &Pod) -> bool {
 }
 
 /// Judges a pod that has not started. A registry may fail for a moment, and a node may be added for the pod.
-fn finding(pod: &Pod) -> Block {
+fn finding(pod: &Pod) -> HoldCause {
     let name = pod.name_any();
     let state = state(pod);
     match state.stuck.map(|stuck| format!("pod {name} {stuck}")) {
-        Some(finding) if state.overdue && !state.unschedulable => Block::TrialFailed(finding),
-        None if state.overdue => Block::Untried(Some(format!("see kubectl describe pod {name}"))),
-        obstacle => Block::Untried(obstacle),
+        Some(finding) if state.overdue && !state.unschedulable => HoldCause::TrialFailed(finding),
+        None if state.overdue => HoldCause::Untried(Some(format!("see kubectl describe pod {name}"))),
+        obstacle => HoldCause::Untried(obstacle),
     }
 }

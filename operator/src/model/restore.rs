@@ -20,7 +20,7 @@ pub fn is_from_own_store(service: &Service) -> bool {
 }
 
 /// Returns true if the field only prepares for the loss of the volumes, so that a running service satisfies it.
-pub fn is_standing(service: &Service) -> bool {
+pub fn is_fallback_only(service: &Service) -> bool {
     let is_fallback = service.adopt.is_some() && service.restore.as_ref().and_then(Restore::newest_of).is_some();
     is_fallback || is_from_own_store(service)
 }
@@ -33,7 +33,7 @@ pub fn is_unsatisfied(service: &Service) -> bool {
     let Some(status) = &service.status.restore else { return false };
     let was_refused = status.phase == RestorePhase::Refused;
     let has_field_changed = status.spec_hash.as_ref().is_some_and(|completed| *completed != hash(service));
-    (was_refused || has_field_changed) && !is_standing(service)
+    (was_refused || has_field_changed) && !is_fallback_only(service)
 }
 
 /// Returns the mark by which a later resource with the same field recognizes the claims of this one.

@@ -23,8 +23,8 @@ const PERIOD: Duration = Duration::from_secs(4);
 /// A holder that could not renew for this long stops, before a candidate can take over.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// A lease that this process holds or is a candidate for.
-pub struct Lease {
+/// Acquires and renews one lease for this process.
+pub struct LeaderElector {
     api: Api<KubernetesLease>,
     name: String,
     identity: String,
@@ -36,11 +36,11 @@ struct Renewal {
     since: Instant,
 }
 
-impl Lease {
-    /// Creates a handle to the lease `name` in `namespace` for the process `identity`.
+impl LeaderElector {
+    /// Creates the elector of the lease `name` in `namespace` for the process `identity`.
     pub fn new(client: Client, namespace: &str, name: &str, identity: &str) -> Self {
         let api = Api::namespaced(client, namespace);
-        Lease { api, name: name.to_owned(), identity: identity.to_owned() }
+        LeaderElector { api, name: name.to_owned(), identity: identity.to_owned() }
     }
 
     /// Returns once this process holds the lease.

@@ -13,7 +13,7 @@ use super::controller::{Guarded, scoped};
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// What the operator must be able to read.
-pub struct Needs {
+pub struct ReadinessCheck {
     pub client: Client,
     /// The namespace that it watches, unless it watches all.
     pub namespace: Option<String>,
@@ -21,7 +21,7 @@ pub struct Needs {
     pub lease: Option<(String, String)>,
 }
 
-impl Needs {
+impl ReadinessCheck {
     /// Keeps `readiness` up to date. Never returns.
     pub async fn watch(self, readiness: Readiness) {
         loop {
@@ -68,7 +68,8 @@ mod tests {
                 true => lease.clone(),
                 false => services.clone(),
             });
-            let needs = Needs { client: api.context().client, namespace: None, lease: Some(("a".into(), "b".into())) };
+            let needs =
+                ReadinessCheck { client: api.context().client, namespace: None, lease: Some(("a".into(), "b".into())) };
             assert_eq!(needs.obstacle().await.and_then(|it| it.split(';').next()), expected);
         }
     }

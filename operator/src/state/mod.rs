@@ -111,7 +111,7 @@ impl ServiceState {
     }
 
     /// Returns true if the StatefulSet controller may be prompted again, and records that it is.
-    pub fn try_retry(&mut self, now: Instant) -> bool {
+    pub fn try_prompt_creation(&mut self, now: Instant) -> bool {
         let due = self.retried_at.is_none_or(|last| now.duration_since(last) >= RETRY_INTERVAL);
         if due {
             self.retried_at = Some(now);

@@ -21,7 +21,7 @@ use lockstep_types::{Digest, Height, Slot};
 use crate::jobs::Job;
 use crate::log::copies::{BlockCopy, BlockId};
 use crate::message::PeerMessage;
-use crate::output::{NEVER, Outbox};
+use crate::output::{NEVER, OutputBuffer};
 use crate::search::{IN_FLIGHT, Search};
 
 /// The rate at which each peer is served. It bounds the reads that a faulty one can cause.
@@ -83,7 +83,14 @@ impl BlockRepair {
     }
 
     /// Sends the requests that are due.
-    pub fn fetch(&mut self, now: Moment, chain: &Chain, applied: Height, members: BTreeSet<Slot>, out: &mut Outbox) {
+    pub fn fetch(
+        &mut self,
+        now: Moment,
+        chain: &Chain,
+        applied: Height,
+        members: BTreeSet<Slot>,
+        out: &mut OutputBuffer,
+    ) {
         self.unreadable.retain(|block| block.is_stored_in(chain));
         let lost = self.missing.iter().chain(&self.unreadable);
         let heights: BTreeMap<Digest, Height> = lost.map(|block| (block.hash, block.height)).collect();
@@ -131,7 +138,7 @@ impl BlockRepair {
     }
 
     /// Starts to store a wanted block, which the caller has verified.
-    pub fn on_block(&mut self, from: Slot, copy: BlockCopy, out: &mut Outbox) {
+    pub fn on_block(&mut self, from: Slot, copy: BlockCopy, out: &mut OutputBuffer) {
         self.search.on_found(from, copy.block.hash());
         out.start_job(Job::StoreBlock(Box::new(copy)));
     }

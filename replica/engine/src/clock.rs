@@ -36,7 +36,7 @@ const REPORT_LIFETIME: u64 = 5 * REPORT_INTERVAL;
 
 /// The time, and what the other voters say about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Reading {
+pub(crate) struct ClockReading {
     pub time: LogTime,
     /// The clocks of a quorum have reached this time.
     pub is_confirmed: bool,
@@ -157,9 +157,9 @@ impl Clock {
         self.is_disputed = clocks.len() >= quorum && supporters < quorum;
     }
 
-    pub fn read(&self, now: Moment) -> Reading {
+    pub fn read(&self, now: Moment) -> ClockReading {
         let time = time(now, self.adopted.or(self.own).unwrap_or(0));
-        Reading { time, is_confirmed: self.is_confirmed, is_disputed: self.is_disputed }
+        ClockReading { time, is_confirmed: self.is_confirmed, is_disputed: self.is_disputed }
     }
 
     pub fn status(&self, now: Moment, log_time: LogTime) -> ClockStatus {

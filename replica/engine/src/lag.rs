@@ -13,7 +13,7 @@ const CHECK_INTERVAL: u64 = 50_000;
 const CATCH_UP_WAIT: u64 = 1_000_000;
 
 /// Where a follower stands.
-pub(crate) struct Standpoint {
+pub(crate) struct FollowerProgress {
     /// The leader's head as last reported.
     pub leader_head: Height,
     /// The height of the last block in the follower's log.
@@ -47,10 +47,10 @@ impl Lag {
         self.is_lasting
     }
 
-    /// Updates the result. A replica that follows no leader has no `standpoint`.
-    pub fn check(&mut self, now: Moment, standpoint: Option<Standpoint>) {
+    /// Updates the result. A replica that follows no leader has no `follower_progress`.
+    pub fn check(&mut self, now: Moment, follower_progress: Option<FollowerProgress>) {
         self.check_at = now.plus(CHECK_INTERVAL);
-        let Some(Standpoint { leader_head, head, applied, usual_lag, arrival_wait }) = standpoint else {
+        let Some(FollowerProgress { leader_head, head, applied, usual_lag, arrival_wait }) = follower_progress else {
             self.goal = None;
             self.is_lasting = false;
             return;

@@ -1,4 +1,4 @@
-//! The result of a poll, and the outbox in which it accumulates.
+//! The result of a poll, and the buffer in which it accumulates.
 
 use bytes::Bytes;
 use lockstep_bft::Fault;
@@ -124,18 +124,18 @@ pub struct AppliedBlock {
 
 /// An append-only builder of the next [`Output`].
 ///
-/// Components append to the outbox instead of returning lists, so handling a request does not allocate a list of its
+/// Components append to the buffer instead of returning lists, so handling a request does not allocate a list of its
 /// own.
 #[derive(Debug)]
-pub(crate) struct Outbox {
+pub(crate) struct OutputBuffer {
     /// The epoch with which messages are stamped.
     epoch: Epoch,
     output: Output,
 }
 
-impl Outbox {
+impl OutputBuffer {
     pub fn new(epoch: Epoch) -> Self {
-        Outbox { epoch, output: Output::default() }
+        OutputBuffer { epoch, output: Output::default() }
     }
 
     /// Sets the epoch for subsequent messages. Any consensus step can change it.
@@ -229,7 +229,7 @@ impl Outbox {
         self.output.applied_before_load = self.output.applied.len();
     }
 
-    /// Returns everything that has accumulated and empties the outbox.
+    /// Returns everything that has accumulated and empties the buffer.
     #[inline]
     pub fn take(&mut self) -> Output {
         std::mem::take(&mut self.output)

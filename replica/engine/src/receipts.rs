@@ -15,7 +15,7 @@ use lockstep_proof::{Replies, Signature, SignedStatement, Signer, Statement};
 use lockstep_types::{Configuration, Digest, Height, ServiceId, Slot};
 
 use crate::client::{FrameRefusal, Token};
-use crate::output::{NEVER, Outbox};
+use crate::output::{NEVER, OutputBuffer};
 
 /// The number of heights for which statements are useful. It bounds those kept for each peer, and the blocks that wait.
 const WINDOW: usize = 128;
@@ -91,7 +91,7 @@ impl Receipts {
     }
 
     /// If a scan is due, settles for f+1 statements where the quorum is late, and refuses frames past their deadline.
-    pub fn poll(&mut self, now: Moment, out: &mut Outbox) {
+    pub fn poll(&mut self, now: Moment, out: &mut OutputBuffer) {
         if now < self.scan_at {
             return;
         }
@@ -118,7 +118,7 @@ impl Receipts {
     }
 
     /// Signs and sends the statement about an executed block. Keeps the replies if a client waits for one of them.
-    pub fn on_executed(&mut self, statement: Statement, replies: Replies, bft: &Replica, out: &mut Outbox) {
+    pub fn on_executed(&mut self, statement: Statement, replies: Replies, bft: &Replica, out: &mut OutputBuffer) {
         let height = statement.height;
         if height <= self.executed {
             return;
@@ -158,7 +158,7 @@ impl Receipts {
     }
 
     /// Records a member's statement, which may complete the proof of a block.
-    pub fn on_statement(&mut self, from: Slot, signed: SignedStatement, bft: &Replica, out: &mut Outbox) {
+    pub fn on_statement(&mut self, from: Slot, signed: SignedStatement, bft: &Replica, out: &mut OutputBuffer) {
         let height = signed.statement.height;
         let Some(member) = bft.config().member(from) else { return };
         if member != signed.signature.signer.replica_id() {
@@ -179,7 +179,7 @@ impl Receipts {
     }
 
     /// Answers the clients of a block, if enough voters have signed the same statement as this replica.
-    fn prove(&mut self, height: Height, out: &mut Outbox) {
+    fn prove(&mut self, height: Height, out: &mut OutputBuffer) {
         let Some(Unproven { statement, replies, configuration, own, wait }) = self.unproven.get_mut(&height) else {
             return;
         };

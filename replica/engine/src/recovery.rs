@@ -10,7 +10,7 @@ use lockstep_wal::Disk;
 
 use crate::jobs::Job;
 use crate::log::Log;
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 
 /// Microseconds before a failed cleanup is retried.
 const CLEANUP_RETRY: u64 = 1_000_000;
@@ -44,7 +44,7 @@ impl LogRecovery {
 
     /// Advances recovery. Returns true when it starts the cleanup.
     #[must_use]
-    pub fn poll(&mut self, now: Moment, blocks_missing: bool, log: &Log<impl Disk>, out: &mut Outbox) -> bool {
+    pub fn poll(&mut self, now: Moment, blocks_missing: bool, log: &Log<impl Disk>, out: &mut OutputBuffer) -> bool {
         match self.stage {
             Stage::Fetching if !blocks_missing => {
                 self.stage = Stage::Syncing { record: log.queued(), not_before: now };

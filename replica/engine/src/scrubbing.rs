@@ -19,7 +19,7 @@ use lockstep_wal::{Disk, SegmentCheck, segment_file};
 use crate::damage::Damage;
 use crate::jobs::{Check, CheckFailure, CheckTarget, Checked, Job};
 use crate::log::{Log, ReadError};
-use crate::output::{NEVER, Outbox};
+use crate::output::{NEVER, OutputBuffer};
 use crate::snapshot_files::SnapshotError;
 use crate::snapshots::Snapshots;
 
@@ -95,7 +95,7 @@ impl Scrubber {
     }
 
     /// Starts the next check if it is due.
-    pub fn poll(&mut self, now: Moment, log: &Log<impl Disk>, snapshots: &Snapshots, out: &mut Outbox) {
+    pub fn poll(&mut self, now: Moment, log: &Log<impl Disk>, snapshots: &Snapshots, out: &mut OutputBuffer) {
         if now < self.deadline() {
             return;
         }
@@ -152,7 +152,7 @@ impl Scrubber {
         result: Result<Checked, CheckFailure>,
         log: &Log<impl Disk>,
         snapshots: &Snapshots,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) -> Option<SnapshotError> {
         let failure = match result {
             Ok(checked) => {
@@ -201,7 +201,7 @@ impl Scrubber {
         self.to_examine.pop_first()
     }
 
-    fn on_check_passed(&mut self, now: Moment, target: CheckTarget, checked: Checked, out: &mut Outbox) {
+    fn on_check_passed(&mut self, now: Moment, target: CheckTarget, checked: Checked, out: &mut OutputBuffer) {
         let pause = checked.bytes * 1_000_000 / BYTES_PER_SECOND;
         self.next_at = Some(now.plus(pause));
         self.progress = checked.progress;
@@ -222,7 +222,7 @@ impl Scrubber {
         height: Height,
         error: &ReadError,
         log: &Log<impl Disk>,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) -> bool {
         if !error.may_be_damage() {
             return false;
@@ -251,7 +251,7 @@ impl Scrubber {
     }
 
     /// Records a damaged segment, and reports it if it is new.
-    fn record_damaged_segment(&mut self, segment: u64, why: String, out: &mut Outbox) {
+    fn record_damaged_segment(&mut self, segment: u64, why: String, out: &mut OutputBuffer) {
         let damage = Damage::new(segment_file(segment), &why);
         if self.damaged_segments.insert(segment, why).is_none() {
             self.counters.damaged += 1;

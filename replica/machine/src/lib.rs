@@ -88,7 +88,7 @@ pub use schedule::{SCHEDULE_STEPS, Timetable};
 pub use snapshot::{CHUNK_BYTES_MAX, ChunkSizes, Chunks, Frozen, Rebase, RestoreError, Restoring};
 pub use store::{
     COMPACTION_LEVELS, Compacted, Compaction, FileId, Files, FrozenStore, Key, ReadFault, Replacement, Retired, Store,
-    Stored, Value, Volume, VolumeNews, VolumeSizes, first_difference, try_reading,
+    Stored, Value, Volume, VolumeEvents, VolumeSizes, first_difference, try_reading,
 };
 pub use system::{
     BACKFILLS_MAX, CLIENT_KEYS_MAX, KEY_GROWTH_MAX, MachineView, RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, Reach, Retention,

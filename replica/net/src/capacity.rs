@@ -25,12 +25,12 @@ impl Capacity {
     /// Returns whether to close the connection of a client that has not read or answered for some time. A client that
     /// is merely paused keeps its connection and its watches, unless others need what it holds.
     pub fn gives_up_on(&self, account: &Account, silence: Duration) -> bool {
-        if silence >= SILENCE_MAX || account.is_in_the_way_of(Pool::Responses) {
+        if silence >= SILENCE_MAX || account.holds_scarce_memory_of(Pool::Responses) {
             return true;
         }
         if silence < CONTESTED_SILENCE_MAX {
             return false;
         }
-        self.connections.is_reached() || account.is_in_the_way() || account.is_in_the_way_of(Pool::Watches)
+        self.connections.is_reached() || account.holds_scarce_memory() || account.holds_scarce_memory_of(Pool::Watches)
     }
 }

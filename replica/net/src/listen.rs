@@ -133,7 +133,7 @@ impl Connection {
 
     /// Starts the timeout for the preface only with its first byte. HTTP/1 clients may connect long before they send.
     #[must_use]
-    pub fn patient(mut self) -> Self {
+    pub fn with_deferred_preface_timeout(mut self) -> Self {
         self.preface_timeout = None;
         self
     }

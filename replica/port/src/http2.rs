@@ -22,7 +22,7 @@ use lockstep_replica_net::capacity::Capacity;
 use lockstep_replica_net::listen::{
     Caller, Connection, PREFACE_BYTES, PREFACE_TIMEOUT, ReadLimit, SHORT_READ_BYTES, Seat,
 };
-use lockstep_replica_net::transport::{Certified, Lease, LeaseState, Secured};
+use lockstep_replica_net::transport::{CertificateLease, Certified, LeaseState, Secured};
 use tokio::io::AsyncReadExt;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{unconstrained, yield_now};
@@ -172,10 +172,10 @@ async fn read_preface(connection: &mut Secured<Connection>) -> std::io::Result<(
 /// Returns a future that completes when shutdown reaches a stage, or when the lease reaches `state`.
 fn stage_or_lease<F: Future<Output = ()>>(
     stage: F,
-    lease: Option<&Lease>,
+    lease: Option<&CertificateLease>,
     state: LeaseState,
 ) -> impl Future<Output = ()> + use<F> {
-    let lease = Lease::reached(lease, state);
+    let lease = CertificateLease::reached(lease, state);
     async {
         tokio::select! {
             biased;
@@ -223,7 +223,7 @@ struct Server {
     router: Arc<Router>,
     seat: Arc<Seat>,
     identity: Option<Arc<Certified>>,
-    lease: Option<Lease>,
+    lease: Option<CertificateLease>,
     read_limit: ReadLimit,
     account: Account,
     /// The charge for h2's tables.
@@ -458,7 +458,7 @@ impl Server {
     fn tick(&mut self) -> bool {
         let open = Arc::strong_count(&self.open_calls) - 1;
         let are_tables_oversized = self.tables.bytes() > 4 * open * TABLE_BYTES_PER_CALL;
-        if are_tables_oversized && self.account.is_in_the_way_of(Pool::Buffers) {
+        if are_tables_oversized && self.account.holds_scarce_memory_of(Pool::Buffers) {
             // Only closing the connection frees its tables. Its calls get one interval to end, and its watches resume.
             if self.is_evicted {
                 return false;
@@ -490,7 +490,7 @@ struct Accepted {
     target: Target,
     request: Request<Body>,
     sender: SendResponse<Chunk>,
-    lease: Option<Lease>,
+    lease: Option<CertificateLease>,
     open: Arc<()>,
     lifetime: Lifetime,
     place: Option<OwnedSemaphorePermit>,

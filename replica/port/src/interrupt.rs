@@ -1,4 +1,4 @@
-//! Ends the long-lived streams of a connection whose [`Lease`] is closing, in the way that shutdown does.
+//! Ends the long-lived streams of a connection whose [`CertificateLease`] is closing, in the way that shutdown does.
 //!
 //! Requests in flight are still answered. The client then resumes on a new connection with its current certificate.
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body::Frame;
 use lockstep_replica_ingress::watch::WatchError;
-use lockstep_replica_net::transport::{Lease, LeaseState};
+use lockstep_replica_net::transport::{CertificateLease, LeaseState};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -21,7 +21,7 @@ use crate::http;
 const REASON: &str = "no longer accepts the certificate of this connection";
 
 /// Makes the requests of a client stream end with an error. The stream passes it on after its last response.
-pub(super) fn request(target: Target, request: Request<Body>, lease: Option<&Lease>) -> Request<Body> {
+pub(super) fn request(target: Target, request: Request<Body>, lease: Option<&CertificateLease>) -> Request<Body> {
     match (target, lease) {
         (Target::Exchange | Target::Submit, Some(lease)) => request.map(|body| wrap(body, lease, Kind::Requests)),
         _ => request,
@@ -29,7 +29,7 @@ pub(super) fn request(target: Target, request: Request<Body>, lease: Option<&Lea
 }
 
 /// Makes a stream of events or of health updates end with an error.
-pub fn response(target: Target, response: Response<Body>, lease: Option<&Lease>) -> Response<Body> {
+pub fn response(target: Target, response: Response<Body>, lease: Option<&CertificateLease>) -> Response<Body> {
     let Some(lease) = lease else { return response };
     let kind = match target {
         Target::Watch | Target::Health | Target::Etcd { is_stream: true, .. } => Kind::GrpcResponses,
@@ -40,8 +40,8 @@ pub fn response(target: Target, response: Response<Body>, lease: Option<&Lease>)
     response.map(|body| wrap(body, lease, kind))
 }
 
-fn wrap(body: Body, lease: &Lease, kind: Kind) -> Body {
-    let closing = Box::pin(Lease::reached(Some(lease), LeaseState::Closing));
+fn wrap(body: Body, lease: &CertificateLease, kind: Kind) -> Body {
+    let closing = Box::pin(CertificateLease::reached(Some(lease), LeaseState::Closing));
     Body::new(Interruptible { body, closing: Some(closing), kind })
 }
 

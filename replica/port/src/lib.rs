@@ -59,7 +59,7 @@ use lockstep_replica_ingress::replica::Stage;
 use lockstep_replica_ingress::stream::OpenStream;
 use lockstep_replica_net::budget::Account;
 use lockstep_replica_net::listen::{self, Caller, Connection, PREFACE_TIMEOUT};
-use lockstep_replica_net::transport::{Lease, LeaseState, Secured, Tls};
+use lockstep_replica_net::transport::{CertificateLease, LeaseState, Secured, Tls};
 use lockstep_tls::Port;
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
@@ -99,7 +99,7 @@ async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener
         // The tasks that have ended must not count as open connections.
         while connections.try_join_next().is_some() {}
         if let Some(seat) = router.seat(&mut displaceable, connections.len()).await {
-            let connection = Connection::new(stream, address, seat).patient();
+            let connection = Connection::new(stream, address, seat).with_deferred_preface_timeout();
             connections.spawn(serve_connection(Arc::clone(&router), tls.clone(), places.clone(), connection));
         }
     }
@@ -226,13 +226,13 @@ async fn serve_http1(
     tokio::select! {
         result = connection.as_mut() => return result,
         () = router.backend.reached(Stage::Draining) => connection.as_mut().graceful_shutdown(),
-        () = Lease::reached(lease, LeaseState::Closing) => connection.as_mut().graceful_shutdown(),
+        () = CertificateLease::reached(lease, LeaseState::Closing) => connection.as_mut().graceful_shutdown(),
     }
 
     // The request in flight may finish, unless the lease ends first.
     tokio::select! {
         result = connection => result,
-        () = Lease::reached(lease, LeaseState::Closed) => Ok(()),
+        () = CertificateLease::reached(lease, LeaseState::Closed) => Ok(()),
     }
 }
 

@@ -211,14 +211,14 @@ impl Sending {
         let blocks_own_calls = (self.is_resumable || is_overdue) && account.is_waiting(Pool::Responses);
 
         // While the pool for responses is short, even a client that still reads must not take too long.
-        if (is_stalled || is_overdue) && account.is_in_the_way_of(Pool::Responses) {
+        if (is_stalled || is_overdue) && account.holds_scarce_memory_of(Pool::Responses) {
             return true;
         }
         // Otherwise, only a client that has stopped reading loses its call.
         if !is_stalled {
             return false;
         }
-        blocks_own_calls || (is_overdue && account.is_in_the_way())
+        blocks_own_calls || (is_overdue && account.holds_scarce_memory())
     }
 
     fn reset(&mut self, reason: Reason) -> h2::Error {

@@ -58,7 +58,7 @@ fn held_rollout_does_not_hold_the_maintenance_of_claims() {
     let mut cluster = cluster(&service, &[(Leader, O)]);
     cluster.claims.get_mut(&0).expect("a claim").owners.insert(service.owner.uid.clone(), "ReplicatedService".into());
     let reason = lockstep_api::reason::Reason::CertificateInvalid;
-    let cause = hold::Block::Problem(crate::model::problem::Problem { reason, message: String::new() });
+    let cause = hold::HoldCause::Problem(crate::model::problem::Problem { reason, message: String::new() });
     cluster.hold = Some(Hold { cause, prevents_restarts: true });
     assert_eq!(summary(&run(&service, &cluster)), "disown 0");
 }

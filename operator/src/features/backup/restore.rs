@@ -29,7 +29,7 @@ use crate::model::consent::Shared;
 use crate::model::object::{HASH, annotation, controller};
 use crate::model::observed::Observed;
 use crate::model::problem::quoted;
-use crate::model::restore::{hash, is_standing, is_unsatisfied};
+use crate::model::restore::{hash, is_fallback_only, is_unsatisfied};
 use crate::model::validate::Service;
 
 /// The message about a `spec.restore` that comes too late.
@@ -203,7 +203,7 @@ pub fn plan(service: &Service, observed: &Observed, found: Option<&Found>) -> (R
     };
 
     if has_existed(service, observed) || recorded_phase(service) == Some(RestorePhase::Refused) {
-        let is_unsatisfied = !is_standing(service);
+        let is_unsatisfied = !is_fallback_only(service);
         let message =
             if is_unsatisfied { REFUSED } else { "the service has its data, so nothing needs to be restored" };
         return (Report { is_unsatisfied, ..Report::new(RestorePhase::Refused, Some(message.to_owned())) }, None);

@@ -34,7 +34,7 @@ pub async fn step(cluster: &Cluster<'_>, observed: &Observed, decision: &Decisio
 
     let failure =
         if decide::owns_objects(service, observed) { services::reconcile(cluster, observed).await.err() } else { None };
-    let is_waiting = matches!(decision, Decision::Wait(wait) if !wait.is_absence());
+    let is_waiting = matches!(decision, Decision::Wait(wait) if !wait.expects_no_replicas());
     let is_busy = has_announced || is_waiting;
     Some(Progress { failure, now: report::now(), recheck: if is_busy { BUSY } else { STEADY } })
 }

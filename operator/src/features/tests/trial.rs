@@ -10,7 +10,7 @@ use crate::build::tests::objects;
 use crate::cluster::fake_api::{FakeApi, Reply};
 use crate::cluster::namespace::Cluster;
 use crate::conditions;
-use crate::decide::hold::Block;
+use crate::decide::hold::HoldCause;
 use crate::features::trial::Trial;
 use crate::model::observed::Observed;
 use crate::model::validate::Service;
@@ -52,7 +52,7 @@ impl World {
     }
 
     /// Returns the cause of the hold, and the methods of the requests about pods. A new pod gets the reply `created`.
-    async fn step_with(&mut self, pods: &[Value], created: Reply) -> (Option<Block>, String) {
+    async fn step_with(&mut self, pods: &[Value], created: Reply) -> (Option<HoldCause>, String) {
         let pods = json!({"metadata": {}, "items": pods});
         let api = FakeApi::new(move |method: &str, path: &str| match method {
             "POST" => created.clone(),
@@ -69,7 +69,7 @@ impl World {
         (hold.map(|hold| hold.cause), methods.join(" "))
     }
 
-    async fn step(&mut self, pods: &[Value]) -> (Option<Block>, String) {
+    async fn step(&mut self, pods: &[Value]) -> (Option<HoldCause>, String) {
         self.step_with(pods, Reply::Ok(json!({"metadata": {}}))).await
     }
 }
@@ -81,8 +81,8 @@ fn nodes(terms: &[&[&str]]) -> Value {
     json!({"nodeSelectorTerms": Vec::from_iter(terms.iter().map(term))})
 }
 
-fn waits(requests: &str) -> (Option<Block>, String) {
-    (Some(Block::Untried(None)), requests.to_owned())
+fn waits(requests: &str) -> (Option<HoldCause>, String) {
+    (Some(HoldCause::Untried(None)), requests.to_owned())
 }
 
 fn unpullable() -> Value {
@@ -107,9 +107,12 @@ async fn only_replica_is_kept_until_a_trial_has_started_and_is_gone() {
 #[tokio::test]
 async fn failed_trial_is_reported_until_the_spec_is_corrected_or_reverted() {
     let (mut world, finding) = (World::new(""), "pod trial cannot pull image typo".to_owned());
-    assert_eq!(world.step(&[world.pod("new", 5, unpullable())]).await.0, Some(Block::Untried(Some(finding.clone()))));
+    assert_eq!(
+        world.step(&[world.pod("new", 5, unpullable())]).await.0,
+        Some(HoldCause::Untried(Some(finding.clone())))
+    );
     let failed = [world.pod("new", 90, unpullable())];
-    assert_eq!(world.step(&failed).await, (Some(Block::TrialFailed(finding)), "GET".into()));
+    assert_eq!(world.step(&failed).await, (Some(HoldCause::TrialFailed(finding)), "GET".into()));
     assert_eq!(world.step(&[world.pod("former", 9, json!({"started": true}))]).await, waits("GET DELETE"));
     assert_eq!(world.step(&[]).await, waits("GET POST"));
 

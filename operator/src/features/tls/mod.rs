@@ -32,7 +32,7 @@ use lockstep_client::StatusReport;
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::conditions::{Draft, Report};
-use crate::decide::hold::{Block, Hold};
+use crate::decide::hold::{Hold, HoldCause};
 use crate::decide::{self, Decision, Refusal};
 use crate::model::object::Ownership;
 use crate::model::observed::Observed;
@@ -63,8 +63,8 @@ impl Report for Step {
     fn write(&self, draft: &mut Draft<'_>) {
         draft.status.tls = self.status.clone();
         let blocking = match self.hold.as_ref().map(|hold| &hold.cause) {
-            Some(Block::Problem(problem)) => Some(problem),
-            Some(Block::Former(_) | Block::Untried(_) | Block::TrialFailed(_)) | None => None,
+            Some(HoldCause::Problem(problem)) => Some(problem),
+            Some(HoldCause::Former(_) | HoldCause::Untried(_) | HoldCause::TrialFailed(_)) | None => None,
         };
         // A refusal already puts the blocking problem into the status.
         let is_refused = matches!(draft.decision, Decision::Refuse(Refusal::Tls(_)));
@@ -128,8 +128,8 @@ fn loaded(service: &Service, observed: &Observed) -> Vec<Loaded> {
 /// Checks the Secrets that `plan` has left, and derives the mode, the status and the hold from the result.
 fn assess(service: &Service, observed: &Observed, secrets: &Secrets, plan: Plan, now: SystemTime) -> Step {
     let seen = &observed.tls;
-    let block = find_block(service, seen, secrets, &plan, now);
-    let is_blocked = block.is_some();
+    let hold_cause = find_hold_cause(service, seen, secrets, &plan, now);
+    let is_blocked = hold_cause.is_some();
     let mode = if is_blocked { seen.current() } else { Some(mode::next(service, observed)) };
     let not_after = check::first_expiry(service, secrets);
 
@@ -164,24 +164,30 @@ fn assess(service: &Service, observed: &Observed, secrets: &Secrets, plan: Plan,
         .as_ref()
         .is_some_and(|mode| mode.secret == service.tls.replica_secret && mode.trust_bundle == service.tls.trust_bundle);
     let prevents_restarts = is_blocked && mounts_spec_secret && check::replica(service, secrets, now).is_err();
-    let cause = block.or_else(|| unsupported(service, seen).map(Block::Problem));
+    let cause = hold_cause.or_else(|| unsupported(service, seen).map(HoldCause::Problem));
     let hold = cause.map(|cause| Hold { cause, prevents_restarts });
     Step { hold, mode, status, not_after, problems }
 }
 
 /// Returns why the pod template cannot get the Secrets of the spec, if it cannot.
-fn find_block(service: &Service, seen: &Seen, secrets: &Secrets, plan: &Plan, now: SystemTime) -> Option<Block> {
+fn find_hold_cause(
+    service: &Service,
+    seen: &Seen,
+    secrets: &Secrets,
+    plan: &Plan,
+    now: SystemTime,
+) -> Option<HoldCause> {
     if plan.is_verified {
         return None;
     }
-    if plan.block.is_some() {
-        return plan.block.clone();
+    if plan.hold_cause.is_some() {
+        return plan.hold_cause.clone();
     }
     let Err(unusable) = check::secrets(service, seen, secrets, now) else { return None };
     match plan.problems.first() {
         // If the operator failed to issue a certificate, that failure is the cause.
-        Some(failure) if !unusable.is_switch => Some(Block::Problem(failure.clone())),
-        _ => Some(Block::Problem(unusable.problem)),
+        Some(failure) if !unusable.is_switch => Some(HoldCause::Problem(failure.clone())),
+        _ => Some(HoldCause::Problem(unusable.problem)),
     }
 }
 

@@ -125,7 +125,7 @@ fn own_secrets(now: SystemTime) -> Secrets {
 
 fn refusal(step: &Step) -> String {
     match step.hold.clone().map(|hold| hold.cause) {
-        Some(Block::Problem(problem)) => problem.message,
+        Some(HoldCause::Problem(problem)) => problem.message,
         other => format!("{other:?}"),
     }
 }

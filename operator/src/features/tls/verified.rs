@@ -38,7 +38,8 @@ impl Verified {
         plan: &Plan,
         now: SystemTime,
     ) -> Option<Self> {
-        if !plan.writes.is_empty() || !plan.problems.is_empty() || plan.block.is_some() || plan.rotation.is_some() {
+        if !plan.writes.is_empty() || !plan.problems.is_empty() || plan.hold_cause.is_some() || plan.rotation.is_some()
+        {
             return None;
         }
         let files = secrets.values().flat_map(|secret| [CERTIFICATE_FILE, CA_FILE].map(|file| entry(secret, file)));

@@ -144,7 +144,7 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
         let reports = [&serving[..], &objects].concat();
         conditions::status(&service, &observed, &subject, history.last_error.as_deref(), &reports, &report::now())
     };
-    let is_absent = matches!(&*subject, Decision::Wait(wait) if wait.is_absence());
+    let is_absent = matches!(&*subject, Decision::Wait(wait) if wait.expects_no_replicas());
     if is_absent {
         // A stopped service must not raise the alert for services that are not ready.
         context.metrics.remove_resource(namespace, name);
@@ -165,7 +165,7 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
         debug_assert_eq!(Some(genesis), service.recorded.as_ref(), "a replica may receive only the recorded genesis");
     }
     let executor = Executor { context, service: &service, observed: &observed };
-    if obstacles.may_create && state.try_retry(now) {
+    if obstacles.may_create && state.try_prompt_creation(now) {
         executor.retry_creation().await;
     }
     // Both patches of the Secret require its observed version, so the second of them would fail.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use http_body_util::BodyExt;
 use lockstep_replica_ingress::call::CallError;
-use lockstep_replica_net::budget::{Account, Charge, Exhausted, Pace, Pool};
+use lockstep_replica_net::budget::{Account, Charge, Exhausted, Pool, ReceiveRate};
 use lockstep_replica_net::messages::RECEIVE_TIMEOUT;
 use lockstep_replica_port::http::ApiError;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
@@ -37,15 +37,15 @@ pub(super) async fn read(headers: &HeaderMap, body: Body, account: &Account) -> 
 async fn collect(body: Body, mut charge: Charge) -> Result<(Bytes, Charge), ApiError> {
     let mut chunks = body.into_data_stream();
     let (mut bytes, mut length) = (Vec::with_capacity(charge.bytes()), 0);
-    let mut pace = Pace::of(&charge);
+    let mut rate = ReceiveRate::of(&charge);
     let error = loop {
-        let Some(chunk) = pace.receive(chunks.next()).await? else { return Ok((bytes.into(), charge)) };
+        let Some(chunk) = rate.receive(chunks.next()).await? else { return Ok((bytes.into(), charge)) };
         let chunk = chunk.map_err(|status| match status.code() {
             Code::ResourceExhausted => Exhausted.into(),
             _ => ApiError::invalid("the request body is incomplete or malformed"),
         })?;
         length += chunk.len();
-        pace.count(chunk.len());
+        rate.count(chunk.len());
         if length > REQUEST_BYTES_MAX {
             break too_large();
         }

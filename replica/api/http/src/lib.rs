@@ -275,8 +275,8 @@ impl HttpApi {
             }
             None => (Share::of_stream(), Box::pin(std::future::pending()) as BoxFuture<'static, ApiError>),
         };
-        let news = self.live.subscribe(admitted.access(), account, &share, queries).map_err(ApiError::of_query)?;
-        Ok(subscribe::response(ids, news, revoked))
+        let items = self.live.subscribe(admitted.access(), account, &share, queries).map_err(ApiError::of_query)?;
+        Ok(subscribe::response(ids, items, revoked))
     }
 
     /// Reports the field `ready` of the status as a status code, which is all that most load balancers look at.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
-use lockstep_replica_ingress::live::News;
+use lockstep_replica_ingress::live::LiveItem;
 use lockstep_replica_ingress::watch::WatchError;
 use lockstep_replica_port::http::{ApiError, JSON, error_event, event_stream, insert_bytes};
 use lockstep_types::Failure;
@@ -65,12 +65,12 @@ fn take<T: serde::de::DeserializeOwned>(rest: &mut &str) -> Option<T> {
 /// Returns the response for a stream, which ends with its first error or with that of `revoked`.
 pub(super) fn response(
     ids: Vec<String>,
-    news: BoxStream<'static, Result<News, WatchError>>,
+    items: BoxStream<'static, Result<LiveItem, WatchError>>,
     revoked: BoxFuture<'static, ApiError>,
 ) -> Response<Body> {
-    let events = news.map(move |news| match news? {
-        News::Result(position, result) => Ok(format!("data: {}\n\n", data(&ids[position], result))),
-        News::Nothing => Ok(": keep-alive\n\n".to_owned()),
+    let events = items.map(move |item| match item? {
+        LiveItem::Result(position, result) => Ok(format!("data: {}\n\n", data(&ids[position], result))),
+        LiveItem::KeepAlive => Ok(": keep-alive\n\n".to_owned()),
     });
     // The end of a token goes first, so that no result follows it.
     let prefer_left = |_: &mut ()| stream::PollNext::Left;

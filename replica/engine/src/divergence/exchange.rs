@@ -15,7 +15,7 @@ use super::digests::Digests;
 use super::verdict::{self, Verdict, Voters};
 use crate::consensus::ConsensusView;
 use crate::message::{DIGESTS_MAX, PeerMessage};
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 
 /// The number of new digests that are sent without waiting for the interval.
 const SEND_THRESHOLD: u64 = 256;
@@ -179,7 +179,7 @@ impl Exchange {
 
     /// Sends digests and acknowledgements if they are due. Without `is_comparable`, the messages say that this replica
     /// has no state.
-    pub fn send(&mut self, now: Moment, is_comparable: bool, consensus: &impl ConsensusView, out: &mut Outbox) {
+    pub fn send(&mut self, now: Moment, is_comparable: bool, consensus: &impl ConsensusView, out: &mut OutputBuffer) {
         let is_due = now >= self.send_at || self.local.last().above(self.sent_height) >= SEND_THRESHOLD;
         if !is_due {
             return;

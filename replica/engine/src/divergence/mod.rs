@@ -53,7 +53,7 @@ use lockstep_types::{Digest, Height, Slot, planted};
 use crate::consensus::ConsensusView;
 use crate::jobs::Job;
 use crate::message::PeerMessage;
-use crate::output::{NEVER, Outbox};
+use crate::output::{NEVER, OutputBuffer};
 use crate::snapshot_files::manifest::Manifest;
 use crate::snapshots::{Snapshots, StateHealth, SuspectRange};
 
@@ -208,7 +208,7 @@ impl Divergence {
     }
 
     /// Answers a peer's request for the writes of a block.
-    pub fn on_writes_request(&self, from: Slot, height: Height, out: &mut Outbox) {
+    pub fn on_writes_request(&self, from: Slot, height: Height, out: &mut OutputBuffer) {
         let writes = if self.is_fenced() { None } else { self.writes.get(height) };
         out.send(from, PeerMessage::Writes { height, writes });
     }
@@ -223,7 +223,7 @@ impl Divergence {
     }
 
     /// Sends the messages that are due: a request for the writes of the disputed block, and new digests.
-    pub fn send_messages(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut Outbox) {
+    pub fn send_messages(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut OutputBuffer) {
         if let Some(Dispute { mismatch, key_search, .. }) = self.dispute()
             && mismatch.peer != consensus.me()
             && key_search.start_request(now)
@@ -235,7 +235,7 @@ impl Divergence {
     }
 
     /// Writes the fence file again, if a quorum disagrees with the state.
-    pub fn rewrite_fence(&self, out: &mut Outbox) {
+    pub fn rewrite_fence(&self, out: &mut OutputBuffer) {
         if let Some(fence) = self.halt.as_ref().and_then(Halt::fence) {
             out.start_job(Job::UpdateFence(Some(fence)));
         }
@@ -264,7 +264,7 @@ impl Divergence {
         applied: Height,
         consensus: &impl ConsensusView,
         snapshots: &Snapshots,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) -> Option<Action> {
         if self.needs_verdict {
             self.needs_verdict = false;
@@ -297,7 +297,7 @@ impl Divergence {
         now: Moment,
         consensus: &impl ConsensusView,
         snapshots: &Snapshots,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) -> Option<Action> {
         let may_compare = match &self.halt {
             None => true,
@@ -355,7 +355,7 @@ impl Divergence {
         applied: Height,
         consensus: &impl ConsensusView,
         snapshots: &Snapshots,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) -> Option<Action> {
         let confirmed = snapshots.catalog().confirmed_height(|height| self.exchange.local_digest(height));
         self.exchange.refute_up_to(confirmed);
@@ -425,7 +425,7 @@ impl Divergence {
     }
 
     /// Fences this replica because a quorum disagrees with it. Starts a rebuild unless the state was `already_rebuilt`.
-    fn fence(&mut self, now: Moment, mismatch: Mismatch, already_rebuilt: bool, out: &mut Outbox) -> Action {
+    fn fence(&mut self, now: Moment, mismatch: Mismatch, already_rebuilt: bool, out: &mut OutputBuffer) -> Action {
         self.counters.fences += 1;
         // The findings of an earlier halt carry over only if it concerned the same block.
         let writes = self.writes.get(mismatch.block);
@@ -444,7 +444,7 @@ impl Divergence {
     }
 
     /// Ends the halt because the state matches that of a quorum.
-    fn resume(&mut self, now: Moment, out: &mut Outbox) -> Option<Action> {
+    fn resume(&mut self, now: Moment, out: &mut OutputBuffer) -> Option<Action> {
         let halt = self.halt.take()?;
         self.resolved = Some(DivergenceStatus { state: StateDoubt::Over, ..halt.status() });
         self.exchange.send_soon(now);

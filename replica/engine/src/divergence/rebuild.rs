@@ -12,7 +12,7 @@ use crate::consensus::ConsensusView;
 use crate::execution::Summary;
 use crate::fence::Fence;
 use crate::jobs::Job;
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 use crate::snapshot_files::manifest::Manifest;
 use crate::snapshots::{Snapshots, SuspectRange};
 
@@ -73,7 +73,7 @@ impl Divergence {
         now: Moment,
         consensus: &impl ConsensusView,
         snapshots: &Snapshots,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) -> Option<Action> {
         if self.fence_retry_at.is_some_and(|retry_at| now >= retry_at) {
             self.fence_retry_at = None;
@@ -132,7 +132,7 @@ impl Divergence {
         now: Moment,
         consensus: &impl ConsensusView,
         snapshots: &Snapshots,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) -> Option<Action> {
         let dispute = self.dispute()?;
         let base = consensus.chain().base();
@@ -174,7 +174,7 @@ impl Divergence {
 
     /// On a replica without a state, tries to load one of its snapshots, because the disk error may have been
     /// transient or elsewhere. A fetch in progress takes precedence.
-    pub fn retry_load(&mut self, now: Moment, snapshots: &Snapshots, out: &mut Outbox) {
+    pub fn retry_load(&mut self, now: Moment, snapshots: &Snapshots, out: &mut OutputBuffer) {
         let Some(Halt::NoState(halt)) = &mut self.halt else { return };
         let is_due = halt.load_at.is_some_and(|load_at| now >= load_at);
         if !is_due || snapshots.is_fetching() {
@@ -214,7 +214,7 @@ impl Divergence {
 
     /// Handles the replacement of the state by an installed or a restored snapshot.
     #[must_use]
-    pub fn on_state_replaced(&mut self, now: Moment, state: &Summary, out: &mut Outbox) -> Option<Action> {
+    pub fn on_state_replaced(&mut self, now: Moment, state: &Summary, out: &mut OutputBuffer) -> Option<Action> {
         self.exchange.next_generation();
         self.exchange.restart_local(state.applied, state.digest);
         match self.halt.as_mut()? {

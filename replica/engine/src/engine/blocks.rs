@@ -21,7 +21,7 @@ impl<D: Disk> Engine<D> {
         while let Some(Serve { to, after, upto, committed }) = self.to_serve.pop_front() {
             if self.is_byzantine() {
                 let blocks = self.certified_blocks(now, after)?;
-                self.outbox.send_byzantine(&[to], &lockstep_bft::Message::Blocks(blocks));
+                self.out.send_byzantine(&[to], &lockstep_bft::Message::Blocks(blocks));
                 continue;
             }
             if after < self.model.log_base() {
@@ -36,7 +36,7 @@ impl<D: Disk> Engine<D> {
                 _ => committed,
             };
             let blocks = if blocks.is_empty() { Err(FetchRefusal::Nothing) } else { Ok(blocks) };
-            self.outbox.send(to, PeerMessage::Consensus(Message::Fetched { after, blocks, committed }));
+            self.out.send(to, PeerMessage::Consensus(Message::Fetched { after, blocks, committed }));
         }
         Ok(())
     }
@@ -102,7 +102,7 @@ impl<D: Disk> Engine<D> {
     /// Handles a committed block that cannot be read. Once the damage is confirmed, the block is fetched from a peer.
     /// The log is also compacted past it if possible, so that peers are offered a snapshot instead.
     pub(super) fn on_unreadable_block(&mut self, now: Moment, height: Height, error: &ReadError) {
-        let is_confirmed = self.scrubber.on_unreadable_block(now, height, error, &self.log, &mut self.outbox);
+        let is_confirmed = self.scrubber.on_unreadable_block(now, height, error, &self.log, &mut self.out);
         if !is_confirmed {
             return;
         }

@@ -110,7 +110,7 @@ impl<D: Disk> Engine<D> {
             }
             Event::Frame { token, frame, deadline } => match self.split() {
                 (Model::Byzantine(byzantine), mut cx) => byzantine.on_frame(now, token, *frame, deadline, &mut cx),
-                (Model::Crash(_), cx) => cx.outbox.answer_frame(token, Err(FrameRefusal::Unavailable)),
+                (Model::Crash(_), cx) => cx.out.answer_frame(token, Err(FrameRefusal::Unavailable)),
             },
             Event::Request {
                 token,
@@ -122,19 +122,19 @@ impl<D: Disk> Engine<D> {
                     | Operation::Barrier,
                 ..
             } if let Some(refusal) = self.read_refusal() => {
-                self.outbox.reply(token, Answer::Refused(refusal));
+                self.out.reply(token, Answer::Refused(refusal));
             }
             Event::Request { token, operation, deadline } => match &mut self.model {
                 Model::Crash(Crash { requests, consensus, .. }) => {
-                    requests.on_request(now, token, operation, deadline, consensus, &mut self.outbox);
+                    requests.on_request(now, token, operation, deadline, consensus, &mut self.out);
                 }
                 Model::Byzantine(_) => {
-                    self.outbox.reply(token, Answer::Refused(Refusal::NoLeader { never_proposed: true }));
+                    self.out.reply(token, Answer::Refused(Refusal::NoLeader { never_proposed: true }));
                 }
             },
             Event::Abandoned(reads) => {
                 if let Some(requests) = self.model.requests() {
-                    requests.on_abandoned(&reads, &mut self.outbox);
+                    requests.on_abandoned(&reads, &mut self.out);
                 }
             }
             Event::Written(batch) => {
@@ -201,7 +201,7 @@ impl<D: Disk> Engine<D> {
             self.health.on_appointed(from);
         }
 
-        let out = &mut self.outbox;
+        let out = &mut self.out;
         match message {
             // The receiver of these acts on the sender's word alone. A signed message counts only as `Event::Verified`.
             PeerMessage::Consensus(_)
@@ -213,7 +213,7 @@ impl<D: Disk> Engine<D> {
             | PeerMessage::Space(_)
             | PeerMessage::Byzantine(_) => match self.split() {
                 (Model::Crash(crash), mut cx) => crash.on_message(now, from, epoch, message, &mut cx),
-                (Model::Byzantine(_), cx) => cx.outbox.report_fault(from, Fault::Malformed),
+                (Model::Byzantine(_), cx) => cx.out.report_fault(from, Fault::Malformed),
             },
 
             // A chain that lacks blocks may not show the current members, and a piece that its digest names needs no
@@ -255,12 +255,12 @@ impl<D: Disk> Engine<D> {
         let Announcement { kept, wants_reply, wants_snapshot } = announcement;
         let is_admitted = self.model.admits(now, from, epoch);
         if is_admitted {
-            self.snapshots.on_announcement(from, kept, wants_reply, self.model.log_base(), &mut self.outbox);
+            self.snapshots.on_announcement(from, kept, wants_reply, self.model.log_base(), &mut self.out);
         }
 
         // Even a sender that is not admitted may hold a snapshot that only this replica knows to be agreed.
         if wants_snapshot && let Model::Crash(crash) = &self.model {
-            self.snapshots.send_offer(from, &crash.consensus, &mut self.outbox);
+            self.snapshots.send_offer(from, &crash.consensus, &mut self.out);
         }
         if !is_admitted {
             return;
@@ -273,7 +273,7 @@ impl<D: Disk> Engine<D> {
     }
 
     pub(super) fn on_job_done(&mut self, now: Moment, done: JobDone) {
-        let out = &mut self.outbox;
+        let out = &mut self.out;
         match done {
             // Taking a snapshot.
             JobDone::ChunkWritten(write) => self.snapshots.on_chunk_written(write),

@@ -9,7 +9,7 @@ use super::Engine;
 use crate::client::Refusal;
 use crate::consensus::ConsensusView;
 use crate::execution::{Answers, ExecutedBlock, TaskDone};
-use crate::lag::Standpoint;
+use crate::lag::FollowerProgress;
 use crate::log::ReadError;
 use crate::model::{Model, Notice};
 use crate::output::AppliedBlock;
@@ -47,7 +47,7 @@ impl<D: Disk> Engine<D> {
         if self.execution.lends_built_in_state() && self.execution.is_ready(now) && self.has_blocks_to_apply() {
             self.check_digests(now);
             self.publish_view();
-            self.outbox.lend_state(self.state().map(Executor::share));
+            self.out.lend_state(self.state().map(Executor::share));
         }
 
         if self.execution.is_ready(now) {
@@ -65,7 +65,7 @@ impl<D: Disk> Engine<D> {
         self.start_reads(now);
 
         if self.lag.is_due(now) {
-            self.lag.check(now, self.standpoint(now));
+            self.lag.check(now, self.follower_progress(now));
         }
         self.update_read_refusal();
         self.update_fence(now);
@@ -83,7 +83,7 @@ impl<D: Disk> Engine<D> {
             && let Some(refusal) = refusal
             && let Some(requests) = self.model.requests()
         {
-            requests.refuse_reads(refusal, &mut self.outbox);
+            requests.refuse_reads(refusal, &mut self.out);
         }
     }
 
@@ -121,14 +121,14 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Returns where this replica stands, if it follows a leader in the crash model.
-    fn standpoint(&self, now: Moment) -> Option<Standpoint> {
+    fn follower_progress(&self, now: Moment) -> Option<FollowerProgress> {
         let Model::Crash(crash) = &self.model else { return None };
         let leader = self.leader(now)?;
         if leader == self.model.me() {
             return None;
         }
         let (_, leader_head) = self.model.diagnostics(now).leader_contact?;
-        Some(Standpoint {
+        Some(FollowerProgress {
             leader_head: leader_head.height,
             head: self.model.chain().head().height,
             applied: self.execution.applied(),
@@ -150,7 +150,7 @@ impl<D: Disk> Engine<D> {
     /// output at once and work while this replica executes. Two polls in a row never defer, because under load there is
     /// always output.
     fn should_defer_apply(&self) -> bool {
-        let has_output = self.outbox.has_messages() || self.log.is_ready();
+        let has_output = self.out.has_messages() || self.log.is_ready();
         self.execution.runs_inline() && has_output && !self.apply_deferred && self.has_blocks_to_apply()
     }
 
@@ -192,13 +192,13 @@ impl<D: Disk> Engine<D> {
             // A repair needs the state, which the snapshot phase of a busy service would never find idle.
             let state = self.execution.executor();
             let health = self.divergence.health();
-            self.snapshots.start_repair(now, state, health, self.model.log_base(), &mut self.outbox);
+            self.snapshots.start_repair(now, state, health, self.model.log_base(), &mut self.out);
         }
         let task = self.execution.start_blocks(now, blocks);
         if self.execution.runs_inline() {
             self.on_executed(now, task.run())
         } else {
-            self.outbox.execute(task)
+            self.out.execute(task)
         }
         Ok(())
     }
@@ -214,7 +214,7 @@ impl<D: Disk> Engine<D> {
         if self.execution.reads_inline() {
             self.on_executed(now, task.run());
         } else {
-            self.outbox.read(task);
+            self.out.read(task);
         }
     }
 
@@ -257,7 +257,7 @@ impl<D: Disk> Engine<D> {
             self.execution.take_answers(now, self.may_answer_reads())
         {
             if let Some(requests) = self.model.requests() {
-                requests.on_reads_done(height, answered, unanswered, &mut self.outbox);
+                requests.on_reads_done(height, answered, unanswered, &mut self.out);
             }
         }
     }
@@ -272,7 +272,7 @@ impl<D: Disk> Engine<D> {
     fn on_block_executed(&mut self, now: Moment, executed: ExecutedBlock) {
         let ExecutedBlock { block, applied, digest, writes, changed, frozen, replies } = executed;
         let reference = block.reference();
-        self.outbox.report_applied(AppliedBlock {
+        self.out.report_applied(AppliedBlock {
             block: reference,
             log_time: block.header().log_time,
             body: block.body().clone(),
@@ -293,7 +293,7 @@ impl<D: Disk> Engine<D> {
                 self.on_snapshot_point(now, &block, &applied.outcomes, &state);
             }
             if let Some(requests) = self.model.requests() {
-                requests.on_outcomes_lost(reference.height, &mut self.outbox);
+                requests.on_outcomes_lost(reference.height, &mut self.out);
             }
             return;
         }
@@ -306,10 +306,10 @@ impl<D: Disk> Engine<D> {
         }
         match (&mut self.model, replies) {
             (Model::Crash(crash), _) => {
-                crash.requests.on_applied(reference, applied.outcomes, &applied.recalled, &mut self.outbox)
+                crash.requests.on_applied(reference, applied.outcomes, &applied.recalled, &mut self.out)
             }
             (Model::Byzantine(byzantine), Some(replies)) => {
-                byzantine.on_executed(&block, digest, *replies, &mut self.outbox)
+                byzantine.on_executed(&block, digest, *replies, &mut self.out)
             }
             (Model::Byzantine(_), None) => {}
         }
@@ -332,7 +332,7 @@ impl<D: Disk> Engine<D> {
         if !self.divergence.is_halted()
             && let Some(view) = self.execution.take_view()
         {
-            self.outbox.publish(view);
+            self.out.publish(view);
         }
     }
 

@@ -67,7 +67,7 @@ impl<D: Disk> Engine<D> {
                 crash.update_throttle(now, &self.health);
                 // The clients of a former leader would otherwise wait until it has executed their blocks.
                 if self.health.executes_too_late() && !crash.consensus.is_leader() {
-                    crash.requests.on_outcomes_lost(crash.consensus.committed().height, &mut self.outbox);
+                    crash.requests.on_outcomes_lost(crash.consensus.committed().height, &mut self.out);
                 }
             }
             Model::Byzantine(byzantine) => byzantine.set_health(declines, self.health.peers()),

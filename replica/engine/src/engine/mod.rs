@@ -55,7 +55,7 @@ use crate::log::index::Indexer;
 use crate::log::{Log, ReadError};
 use crate::message::PeerMessage;
 use crate::model::{Context, Model, Notice};
-use crate::output::{NEVER, Outbox, Output};
+use crate::output::{NEVER, Output, OutputBuffer};
 use crate::recovery::LogRecovery;
 use crate::rollback::{BootReport, PeerRecords, Rollback, RollbackDetector};
 use crate::scrubbing::Scrubber;
@@ -91,7 +91,7 @@ pub struct Engine<D: Disk> {
     space: Space,
     observer: Observer,
 
-    outbox: Outbox,
+    out: OutputBuffer,
     /// Ranges of blocks that lagging peers have requested.
     to_serve: VecDeque<Serve>,
     /// Whether the last poll deferred applying blocks.
@@ -125,7 +125,7 @@ impl<D: Disk> Engine<D> {
     pub fn poll(&mut self, now: Moment, wall: LogTime) -> Result<Output, ReadError> {
         if let Some(rollback) = self.own_rollback() {
             // Nothing that has accumulated may leave a replica whose data was rolled back.
-            self.outbox.take();
+            self.out.take();
             return Ok(Output { retired: Some(rollback), wake_at: NEVER, ..Output::default() });
         }
 
@@ -164,20 +164,20 @@ impl<D: Disk> Engine<D> {
         self.serve_blocks(now)?;
         self.poll_snapshots(now);
         self.observe_progress(now);
-        self.scrubber.poll(now, &self.log, &self.snapshots, &mut self.outbox);
+        self.scrubber.poll(now, &self.log, &self.snapshots, &mut self.out);
         self.examine_damaged_segments();
         let wants_indexes = self.execution.summary().has_spilled && !self.snapshots.is_disk_tight();
-        self.indexer.poll(wants_indexes, &self.log, &mut self.outbox);
+        self.indexer.poll(wants_indexes, &self.log, &mut self.out);
         if let (Model::Crash(crash), mut cx) = self.split() {
             crash.poll_rollback(now, &mut cx);
         }
-        let has_recovered = self.recovery.poll(now, self.model.is_recovering(), &self.log, &mut self.outbox);
+        let has_recovered = self.recovery.poll(now, self.model.is_recovering(), &self.log, &mut self.out);
         if has_recovered {
             self.snapshots.drop_set_aside_up_to(self.model.chain().head().height);
         }
 
         // 6. The log batch is sealed last, so that one sync covers the records of all phases.
-        let mut output = self.outbox.take();
+        let mut output = self.out.take();
         self.flush_log(now, &mut output);
         self.links.route(now, &mut output.send);
         let has_more_work = more_to_execute || self.has_spill_work();
@@ -237,9 +237,8 @@ impl<D: Disk> Engine<D> {
     /// Borrows the model together with the components that it uses.
     #[inline]
     fn split(&mut self) -> (&mut Model, Context<'_, D>) {
-        let Engine { model, log, outbox, to_serve, execution, snapshots, space, divergence, features, clock, .. } =
-            self;
-        (model, Context { log, outbox, to_serve, execution, snapshots, space, divergence, features, clock })
+        let Engine { model, log, out, to_serve, execution, snapshots, space, divergence, features, clock, .. } = self;
+        (model, Context { log, out, to_serve, execution, snapshots, space, divergence, features, clock })
     }
 
     /// Gives a notice to consensus, and applies the effects.
@@ -270,7 +269,7 @@ impl<D: Disk> Engine<D> {
     fn send_to_supporters(&mut self, level: FeatureLevel, message: &PeerMessage) {
         for peer in self.model.peers() {
             if self.features.supports(peer, level) {
-                self.outbox.send(peer, message.clone());
+                self.out.send(peer, message.clone());
             }
         }
     }

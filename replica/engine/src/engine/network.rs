@@ -16,7 +16,7 @@ impl<D: Disk> Engine<D> {
             Model::Crash(crash) => crash.consensus.membership().configuration,
             Model::Byzantine(_) => self.model.config(),
         };
-        self.links.poll(now, committed_config, self.model.view().leader, self.health.report(), &mut self.outbox);
+        self.links.poll(now, committed_config, self.model.view().leader, self.health.report(), &mut self.out);
         self.is_leader_unreachable = self.links.check_reach(now, self.model.leader(now), self.model.config());
 
         let network_delay = match &mut self.model {

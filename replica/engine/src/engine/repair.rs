@@ -23,7 +23,7 @@ impl<D: Disk> Engine<D> {
         }
         let applied = self.execution.applied();
         if now >= self.block_repair.search.deadline() {
-            self.block_repair.fetch(now, self.model.chain(), applied, self.model.peers(), &mut self.outbox);
+            self.block_repair.fetch(now, self.model.chain(), applied, self.model.peers(), &mut self.out);
         }
         // The peers may have compacted the lost block, in which case a snapshot covers it.
         if let Some(height) = self.block_repair.take_snapshot_attempt(now, applied)
@@ -38,7 +38,7 @@ impl<D: Disk> Engine<D> {
         }
         let unneeded = self.log.take_unneeded_copies();
         if !unneeded.is_empty() {
-            self.outbox.start_job(Job::RemoveBlockCopies(unneeded));
+            self.out.start_job(Job::RemoveBlockCopies(unneeded));
         }
     }
 
@@ -86,13 +86,13 @@ impl<D: Disk> Engine<D> {
         match found {
             Some(BlockCopy { block, certificate: Some(certificate) }) => {
                 let message = lockstep_bft::Message::Blocks(vec![CertifiedBlock { block, certificate }]);
-                self.outbox.send_byzantine(&[peer], &message);
+                self.out.send_byzantine(&[peer], &message);
             }
             Some(BlockCopy { block, certificate: None }) => {
                 let bytes = Bytes::from(block.encode_parts().concat());
-                self.outbox.send(peer, PeerMessage::Block { hash: block.hash(), bytes: Some(bytes) });
+                self.out.send(peer, PeerMessage::Block { hash: block.hash(), bytes: Some(bytes) });
             }
-            None => self.outbox.send(peer, PeerMessage::Block { hash: block.hash, bytes: None }),
+            None => self.out.send(peer, PeerMessage::Block { hash: block.hash, bytes: None }),
         }
     }
 
@@ -105,7 +105,7 @@ impl<D: Disk> Engine<D> {
             && let Ok(block) = Block::decode(bytes)
             && block.hash() == hash
         {
-            self.block_repair.on_block(from, BlockCopy { block, certificate: None }, &mut self.outbox);
+            self.block_repair.on_block(from, BlockCopy { block, certificate: None }, &mut self.out);
         } else {
             self.block_repair.search.on_refusal(from, hash);
         }
@@ -124,7 +124,7 @@ impl<D: Disk> Engine<D> {
         let is_certified = voters.is_some_and(|voters| certificate.check_decides(block.header(), voters).is_ok());
         if is_certified {
             let copy = BlockCopy { block: block.clone(), certificate: Some(certificate.clone()) };
-            self.block_repair.on_block(from, copy, &mut self.outbox);
+            self.block_repair.on_block(from, copy, &mut self.out);
         } else {
             self.block_repair.search.on_refusal(from, block.hash());
         }
@@ -155,7 +155,7 @@ impl<D: Disk> Engine<D> {
         {
             self.block_repair.is_examining = true;
             let blocks = self.log.blocks_to_verify(segment, self.model.chain(), self.model.durable_height());
-            self.outbox.start_job(Job::CheckBlocks(BlockCheck::new(self.log.id(), blocks)));
+            self.out.start_job(Job::CheckBlocks(BlockCheck::new(self.log.id(), blocks)));
             // A new segment takes space, which a tight disk needs for its next snapshot.
             if !self.snapshots.is_disk_tight() {
                 self.log.leave_segment(segment);
@@ -172,7 +172,7 @@ impl<D: Disk> Engine<D> {
         }
         self.block_repair.is_examining = rest.is_some();
         if let Some(rest) = rest {
-            self.outbox.start_job(Job::CheckBlocks(rest));
+            self.out.start_job(Job::CheckBlocks(rest));
         }
     }
 }

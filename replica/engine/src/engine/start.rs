@@ -38,7 +38,7 @@ use crate::log::index::Indexer;
 use crate::log::recovery::RecoveryError;
 use crate::log::{BaseKind, LogError, reservation};
 use crate::model::{Byzantine, Crash, Model, Notice};
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 use crate::receipts::Receipts;
 use crate::recovery::LogRecovery;
 use crate::requests::Requests;
@@ -159,7 +159,7 @@ impl<D: Disk> Engine<D> {
             resumed.is_some()
         };
         let (loaded, OpenedLog { mut log, recovered, peer_records, is_recovering, mut damage }) =
-            snapshots.load_beside(&*disk, open_log, checkpoint_block.is_some(), try_resume)?;
+            snapshots.load_while_opening_log(&*disk, open_log, checkpoint_block.is_some(), try_resume)?;
         if let Some(found) = checkpoint_damage {
             damage.push(found);
         }
@@ -214,9 +214,9 @@ impl<D: Disk> Engine<D> {
         // This write comes last. From now on, the absence of any file that startup creates counts as damage.
         identity.record_log_created(&*disk)?;
 
-        let mut outbox = Outbox::new(model.config().epoch());
-        outbox.report_damage(damage);
-        snapshots.start_verification(loaded_height, &mut outbox);
+        let mut out = OutputBuffer::new(model.config().epoch());
+        out.report_damage(damage);
+        snapshots.start_verification(loaded_height, &mut out);
         let divergence = Divergence::new(identity.boot, options.digest_interval, election_timeout, &executor);
         let skipped_sizes = log.block_sizes(snapshots.newest_block().height, executor.applied());
         snapshots.on_blocks_skipped(skipped_sizes, &executor);
@@ -239,7 +239,7 @@ impl<D: Disk> Engine<D> {
             clock: Clock::default(),
             links: Links::new(options.consensus),
             features: Features::default(),
-            outbox,
+            out,
             to_serve: VecDeque::new(),
             apply_deferred: false,
             snapshots_unchecked: false,
@@ -278,7 +278,7 @@ impl<D: Disk> Engine<D> {
 /// A state that has shrunk returns to the memory, once its snapshot fits there too.
 fn stays_spilled(state: &Executor, snapshots: &Snapshots, options: SpillOptions) -> bool {
     let needed_bytes = state.entry_bytes().max(snapshots.newest_bytes());
-    needed_bytes > options.beside(state.instance_memory_bytes()).resident_bytes
+    needed_bytes > options.with_room_for_instance(state.instance_memory_bytes()).resident_bytes
 }
 
 /// Derives the options of Byzantine consensus. Every replica sends heartbeats there, so they are half as frequent.

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use lockstep_consensus::Moment;
-use lockstep_machine::{Executor, VolumeNews};
+use lockstep_machine::{Executor, VolumeEvents};
 use lockstep_wal::Disk;
 
 use super::Engine;
@@ -34,7 +34,7 @@ impl<D: Disk> Engine<D> {
             if self.wants_snapshots(now) {
                 self.propose_snapshot(now);
             }
-            self.snapshots.reread_damaged(now, health, self.model.log_base(), &mut self.outbox);
+            self.snapshots.reread_damaged(now, health, self.model.log_base(), &mut self.out);
             self.announce_snapshots(now, Audience::Unconfirmed);
         }
 
@@ -49,19 +49,19 @@ impl<D: Disk> Engine<D> {
 
         let has_spilled = self.execution.summary().has_spilled;
         let busy_time = if has_spilled { Some(self.execution.busy_time()) } else { None };
-        self.snapshots.serve(now, health, busy_time, &mut self.outbox);
+        self.snapshots.serve(now, health, busy_time, &mut self.out);
         if self.snapshots.take_failed_fetch(now) {
             self.notify(now, Notice::InstallFailed);
         }
-        self.snapshots.start_work(now, health, &self.model, &self.log, self.execution.executor(), &mut self.outbox);
+        self.snapshots.start_work(now, health, &self.model, &self.log, self.execution.executor(), &mut self.out);
         if self.snapshots.is_writing() {
-            self.snapshots.continue_write(now, self.clock.read(now).time, &self.model, &mut self.outbox);
+            self.snapshots.continue_write(now, self.clock.read(now).time, &self.model, &mut self.out);
         }
 
         if let Some(height) = self.snapshots.compaction_height(now, health, &self.model, &self.log) {
             self.compact_applied(now, height);
         }
-        self.snapshots.report_damage(&mut self.outbox);
+        self.snapshots.report_damage(&mut self.out);
     }
 
     /// Returns whether the peers of a Byzantine replica have compacted the blocks that it lacks.
@@ -90,7 +90,7 @@ impl<D: Disk> Engine<D> {
         let health = self.divergence.health();
         let wants_snapshot =
             self.wants_snapshots(now) || (self.needs_vouched_snapshot() && !self.snapshots.is_fetching());
-        self.snapshots.announce(now, audience, wants_snapshot, health, &self.model, &mut self.outbox);
+        self.snapshots.announce(now, audience, wants_snapshot, health, &self.model, &mut self.out);
     }
 
     /// On the leader, queues a command that makes all replicas take a snapshot. An idle service would otherwise never
@@ -118,8 +118,8 @@ impl<D: Disk> Engine<D> {
         if self.execution.is_busy() {
             return;
         }
-        if let Some(news) = self.spill.volume().take_news() {
-            self.on_volume_news(now, news);
+        if let Some(events) = self.spill.volume().take_events() {
+            self.on_volume_events(now, events);
         }
         let situation = Situation {
             consensus: &self.model,
@@ -127,16 +127,16 @@ impl<D: Disk> Engine<D> {
             is_halted: self.divergence.is_halted(),
             busy_time: self.execution.busy_time(),
         };
-        self.execution.rearrange(|executor| self.spill.poll(now, executor, &situation, &mut self.outbox));
+        self.execution.rearrange(|executor| self.spill.poll(now, executor, &situation, &mut self.out));
     }
 
     /// Returns whether the current poll has itself released a file of the state or found one unreadable, so that
     /// [`Self::poll_spill`] should run again.
     pub(super) fn has_spill_work(&self) -> bool {
-        self.spill.volume().has_news() && !self.execution.is_busy()
+        self.spill.volume().has_events() && !self.execution.is_busy()
     }
 
-    fn on_volume_news(&mut self, now: Moment, VolumeNews { released, faults }: VolumeNews) {
+    fn on_volume_events(&mut self, now: Moment, VolumeEvents { released, faults }: VolumeEvents) {
         self.spill.on_released(&released);
         self.snapshots.on_released(&released);
         for fault in faults {
@@ -154,7 +154,7 @@ impl<D: Disk> Engine<D> {
     /// that are damaged, if any, and replays its log.
     pub(super) fn give_up_state(&mut self, now: Moment, cause: &SnapshotError) {
         if cause.damaged_chunk().is_some() {
-            self.snapshots.verify_again(&mut self.outbox);
+            self.snapshots.verify_again(&mut self.out);
         }
         if !self.divergence.is_halted() {
             // The state was correct, and watchers must not see it go back while it is rebuilt.
@@ -163,7 +163,7 @@ impl<D: Disk> Engine<D> {
         self.execution.replace(now, self.snapshots.spec().initial_state());
         let action = self.divergence.on_state_lost(now, self.model.log_base(), cause.to_string());
         self.perform(now, Some(action));
-        self.outbox.report_rebuilt(self.execution.applied());
+        self.out.report_rebuilt(self.execution.applied());
         if self.divergence.may_start_over() {
             self.step_applied(now);
             self.restart_comparison(now);
@@ -176,16 +176,16 @@ impl<D: Disk> Engine<D> {
             return;
         }
         self.check_digests(now);
-        let action = self.divergence.advance(now, &self.model, &self.snapshots, &mut self.outbox);
+        let action = self.divergence.advance(now, &self.model, &self.snapshots, &mut self.out);
         self.perform(now, action);
-        self.divergence.retry_load(now, &self.snapshots, &mut self.outbox);
-        self.divergence.send_messages(now, &self.model, &mut self.outbox);
+        self.divergence.retry_load(now, &self.snapshots, &mut self.out);
+        self.divergence.send_messages(now, &self.model, &mut self.out);
     }
 
     /// Compares the local execution digests with those of the peers.
     pub(super) fn check_digests(&mut self, now: Moment) {
         let applied = self.execution.applied();
-        let action = self.divergence.check_digests(now, applied, &self.model, &self.snapshots, &mut self.outbox);
+        let action = self.divergence.check_digests(now, applied, &self.model, &self.snapshots, &mut self.out);
         self.perform(now, action);
     }
 
@@ -195,7 +195,7 @@ impl<D: Disk> Engine<D> {
             self.snapshots_unchecked = true;
             return;
         }
-        let action = self.divergence.check_snapshots(now, &self.model, &self.snapshots, &mut self.outbox);
+        let action = self.divergence.check_snapshots(now, &self.model, &self.snapshots, &mut self.out);
         self.perform(now, action);
     }
 
@@ -206,7 +206,7 @@ impl<D: Disk> Engine<D> {
             Action::Fence { discard } => {
                 self.update_fence(now);
                 if let Some(requests) = self.model.requests() {
-                    requests.refuse_reads(Refusal::Fenced, &mut self.outbox);
+                    requests.refuse_reads(Refusal::Fenced, &mut self.out);
                 }
                 if let Some(suspect) = discard {
                     self.perform(now, Some(Action::DiscardSnapshots(suspect)));
@@ -221,7 +221,7 @@ impl<D: Disk> Engine<D> {
             Action::FetchSnapshot => self.snapshots.fetch_agreed(&self.model),
             Action::ResetState(executor) => {
                 self.execution.replace(now, *executor);
-                self.outbox.report_rebuilt(self.execution.applied());
+                self.out.report_rebuilt(self.execution.applied());
                 self.step_applied(now);
             }
         }
@@ -239,7 +239,7 @@ impl<D: Disk> Engine<D> {
         let replaces_state = block.height > self.execution.applied() || self.divergence.health().needs_snapshot;
         if replaces_state {
             self.replace_state(now, executor);
-            self.outbox.report_installed(snapshot);
+            self.out.report_installed(snapshot);
         }
         // The log is of use only if it contains the snapshot's block, or starts at or above it.
         let keeps_log = self.model.chain().holds(block) || self.model.log_base() >= block.height;
@@ -272,13 +272,13 @@ impl<D: Disk> Engine<D> {
             }
             (Some(LoadPurpose::Rebuild), Err(error)) => {
                 self.snapshots.mark_unreadable(manifest, &error);
-                let action = self.divergence.load_trusted_state(now, &self.model, &self.snapshots, &mut self.outbox);
+                let action = self.divergence.load_trusted_state(now, &self.model, &self.snapshots, &mut self.out);
                 self.perform(now, action);
             }
             (Some(LoadPurpose::Restore), Ok(executor)) => {
                 if self.snapshots.mark_readable(manifest) {
                     self.replace_state(now, *executor);
-                    self.outbox.report_rebuilt(height);
+                    self.out.report_rebuilt(height);
                     self.step_applied(now);
                     self.restart_comparison(now);
                 }
@@ -301,7 +301,7 @@ impl<D: Disk> Engine<D> {
     fn replace_state(&mut self, now: Moment, executor: Executor) {
         self.execution.replace(now, executor);
         if let Some(requests) = self.model.requests() {
-            requests.on_outcomes_lost(self.execution.applied(), &mut self.outbox);
+            requests.on_outcomes_lost(self.execution.applied(), &mut self.out);
         }
     }
 
@@ -317,7 +317,7 @@ impl<D: Disk> Engine<D> {
 
     /// Restarts digest comparison from a replaced state, which may end a halt.
     fn restart_comparison(&mut self, now: Moment) {
-        let action = self.divergence.on_state_replaced(now, self.execution.summary(), &mut self.outbox);
+        let action = self.divergence.on_state_replaced(now, self.execution.summary(), &mut self.out);
         self.perform(now, action);
     }
 }

@@ -36,7 +36,7 @@ use lockstep_types::{Configuration, FaultModel, Slot};
 
 use crate::health::{HealthReport, VoterSet};
 use crate::message::PeerMessage;
-use crate::output::{NEVER, Outbox, Outgoing};
+use crate::output::{NEVER, Outgoing, OutputBuffer};
 
 pub use lanes::Lane;
 use lanes::Router;
@@ -114,7 +114,7 @@ pub(crate) struct Links {
     /// The same for the test of the [`rate`].
     rate_test_at: Moment,
     /// Whether a probe has arrived since the last poll.
-    has_news: bool,
+    has_events: bool,
     unanswered: Option<Unanswered>,
 }
 
@@ -126,7 +126,7 @@ impl Links {
             probe_at: NEVER,
             test_at: Moment::default(),
             rate_test_at: Moment::default(),
-            has_news: false,
+            has_events: false,
             unanswered: None,
         }
     }
@@ -138,7 +138,7 @@ impl Links {
     /// Returns whether [`Self::poll`] has work, after which the timing may differ.
     #[inline]
     pub fn is_due(&self, now: Moment) -> bool {
-        self.has_news || now >= self.probe_at
+        self.has_events || now >= self.probe_at
     }
 
     pub fn status(&self, now: Moment) -> Vec<LinkStatus> {
@@ -206,7 +206,7 @@ impl Links {
         let Some(link) = self.links.get_mut(&from) else { return };
         link.meter.on_probe(now, probe);
         link.router.on_delivered(probe.marker);
-        self.has_news = true;
+        self.has_events = true;
     }
 
     pub fn on_marker(&mut self, now: Moment, from: Slot, sent: Moment, padding_bytes: usize) {
@@ -222,11 +222,18 @@ impl Links {
     ///
     /// A Byzantine leader could feign a slow link to excuse delays. If its link lags, this replica loads its idle links
     /// too, so that other voters can confirm that the network is slow.
-    pub fn poll(&mut self, now: Moment, config: &Configuration, leader: Slot, health: HealthReport, out: &mut Outbox) {
+    pub fn poll(
+        &mut self,
+        now: Moment,
+        config: &Configuration,
+        leader: Slot,
+        health: HealthReport,
+        out: &mut OutputBuffer,
+    ) {
         if cfg!(debug_assertions) {
             self.check();
         }
-        self.has_news = false;
+        self.has_events = false;
         if now < self.probe_at {
             return;
         }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use lockstep_consensus::{HardState, Recovered};
 use lockstep_types::codec::Reader;
-use lockstep_types::{Block, BlockHeader, BlockRef, Digest, Genesis, Height};
+use lockstep_types::{Block, BlockHeader, BlockRef, Digest, Genesis, Height, View};
 use lockstep_wal::{Location, RecoveredRecord};
 
 use super::records::{BASE, BLOCK, BLOCK_HEADER, LEAD, TIMEOUT, read_header, read_reference};

@@ -26,7 +26,7 @@ use super::records::{
 };
 use crate::damage::Damage;
 use crate::jobs::Job;
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 use crate::sealed;
 
 const VERSION: u16 = 1;
@@ -179,13 +179,13 @@ impl Indexer {
 
     /// `is_wanted` says that the state has checkpoints, and that the disk has space to spare.
     #[inline]
-    pub fn poll(&mut self, is_wanted: bool, log: &Log<impl Disk>, out: &mut Outbox) {
+    pub fn poll(&mut self, is_wanted: bool, log: &Log<impl Disk>, out: &mut OutputBuffer) {
         if !self.is_running && (is_wanted || !self.files.is_empty()) {
             self.start_jobs(is_wanted, log, out);
         }
     }
 
-    fn start_jobs(&mut self, is_wanted: bool, log: &Log<impl Disk>, out: &mut Outbox) {
+    fn start_jobs(&mut self, is_wanted: bool, log: &Log<impl Disk>, out: &mut OutputBuffer) {
         let full = log.full_segments();
         let has_outdated_files = self.files.first().is_some_and(|first| *first < full.start);
         if has_outdated_files {
@@ -210,7 +210,7 @@ impl Indexer {
         }
     }
 
-    pub fn on_indexed(&mut self, rest: Option<Box<Indexing>>, out: &mut Outbox) {
+    pub fn on_indexed(&mut self, rest: Option<Box<Indexing>>, out: &mut OutputBuffer) {
         self.is_running = rest.is_some();
         if let Some(rest) = rest {
             out.start_job(Job::Index(rest));

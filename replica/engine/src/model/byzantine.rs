@@ -21,7 +21,7 @@ use super::{Context, Notice};
 use crate::client::{FrameRefusal, Token};
 use crate::consensus::ByzantineConsensus;
 use crate::health::HealthReport;
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 use crate::receipts::Receipts;
 use crate::rollback::BootReport;
 use crate::space::{FrameScreen, SpaceReport};
@@ -143,7 +143,7 @@ impl Byzantine {
         self.consensus.replica.on_connected(now, peer, supported);
     }
 
-    pub fn on_executed(&mut self, block: &Block, digest: Digest, replies: Replies, out: &mut Outbox) {
+    pub fn on_executed(&mut self, block: &Block, digest: Digest, replies: Replies, out: &mut OutputBuffer) {
         let statement = replies.statement(block, digest);
         self.receipts.on_executed(statement, replies, &self.consensus.replica, out);
     }
@@ -200,7 +200,7 @@ impl Byzantine {
         cx: &mut Context<'_, impl Disk>,
     ) {
         if cx.divergence.is_fenced() {
-            return cx.outbox.answer_frame(token, Err(FrameRefusal::Unavailable));
+            return cx.out.answer_frame(token, Err(FrameRefusal::Unavailable));
         }
         let bft = &mut self.consensus.replica;
         let id = frame.id();
@@ -214,7 +214,7 @@ impl Byzantine {
                     NotAdmitted::Unauthorized => FrameRefusal::Unauthorized,
                     NotAdmitted::Overloaded | NotAdmitted::DiskFull => FrameRefusal::Overloaded,
                 };
-                cx.outbox.answer_frame(token, Err(refusal));
+                cx.out.answer_frame(token, Err(refusal));
             }
         }
     }
@@ -228,7 +228,7 @@ impl Byzantine {
     ) {
         let bft = &mut self.consensus.replica;
         match &*message {
-            Message::Statement(statement) => self.receipts.on_statement(from, **statement, bft, cx.outbox),
+            Message::Statement(statement) => self.receipts.on_statement(from, **statement, bft, cx.out),
             _ => bft.receive(now, from, message),
         }
         self.apply_effects(cx);
@@ -252,7 +252,7 @@ impl Byzantine {
         }
 
         self.consensus.replica.poll(now, clock.time);
-        self.receipts.poll(now, cx.outbox);
+        self.receipts.poll(now, cx.out);
         self.apply_effects(cx);
     }
 
@@ -274,9 +274,9 @@ impl Byzantine {
     fn apply_effects(&mut self, cx: &mut Context<'_, impl Disk>) {
         let bft = &mut self.consensus.replica;
         let Effects { send, persist, serve, faults } = bft.take_effects();
-        cx.outbox.set_epoch(bft.config().epoch());
+        cx.out.set_epoch(bft.config().epoch());
         for (recipients, message) in &send {
-            cx.outbox.send_byzantine(recipients, message);
+            cx.out.send_byzantine(recipients, message);
         }
         for (seq, record) in persist {
             cx.log.push_byzantine(seq, record);
@@ -286,7 +286,7 @@ impl Byzantine {
             cx.to_serve.push_back(Serve { to, after, upto: committed.height, committed });
         }
         for (from, fault) in faults {
-            cx.outbox.report_fault(from, fault);
+            cx.out.report_fault(from, fault);
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::divergence::Divergence;
 use crate::execution::Execution;
 use crate::features::Features;
 use crate::log::Log;
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 use crate::requests::Requests;
 use crate::rollback::RollbackDetector;
 use crate::snapshots::Snapshots;
@@ -44,7 +44,7 @@ pub(crate) enum Model {
 /// The components that both models use.
 pub(crate) struct Context<'a, D: Disk> {
     pub log: &'a mut Log<D>,
-    pub outbox: &'a mut Outbox,
+    pub out: &'a mut OutputBuffer,
     pub to_serve: &'a mut VecDeque<Serve>,
     pub execution: &'a mut Execution,
     pub snapshots: &'a mut Snapshots,

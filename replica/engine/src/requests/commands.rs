@@ -11,7 +11,7 @@ use lockstep_types::{BlockRef, FailureCode, FeatureLevel, Height, Invalid, Outco
 use super::pending::{PENDING_BYTES_MAX, PENDING_MAX, Pending};
 use crate::client::{Answer, Token};
 use crate::message::{ForwardResult, PeerMessage};
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 use crate::space::Screened;
 
 /// The size of the count that starts a block body, and of the length that precedes each command.
@@ -71,7 +71,7 @@ impl Commands {
     }
 
     /// Queues a forwarded command, unless it is a duplicate or the queue is full.
-    pub fn on_forward(&mut self, from: Slot, id: u64, command: Bytes, out: &mut Outbox) {
+    pub fn on_forward(&mut self, from: Slot, id: u64, command: Bytes, out: &mut OutputBuffer) {
         // The reply to the first copy also answers a duplicate. A correct peer never forwards an oversized command.
         if self.forwarded.contains(&(from, id)) || command.len() > COMMAND_BYTES_MAX {
             return;
@@ -106,7 +106,7 @@ impl Commands {
     }
 
     /// Replaces or answers the queued commands that `screen` does not admit.
-    pub fn screen(&mut self, screen: impl Fn(&Bytes) -> Screened, pending: &mut Pending, out: &mut Outbox) {
+    pub fn screen(&mut self, screen: impl Fn(&Bytes) -> Screened, pending: &mut Pending, out: &mut OutputBuffer) {
         self.queue_bytes = 0;
         for (submitter, command) in std::mem::take(&mut self.queue) {
             match (screen(&command), submitter) {
@@ -151,7 +151,7 @@ impl Commands {
         (block::encode_body(&commands), Proposal(submitters))
     }
 
-    pub fn on_proposed(&mut self, proposal: Proposal, block: BlockRef, pending: &mut Pending, out: &mut Outbox) {
+    pub fn on_proposed(&mut self, proposal: Proposal, block: BlockRef, pending: &mut Pending, out: &mut OutputBuffer) {
         // An existing entry is a block from an earlier view of this leader that has since been replaced.
         let replaced = self.proposed.insert(block.height, (block, proposal));
         if let Some((_, Proposal(submitters))) = replaced {
@@ -167,7 +167,7 @@ impl Commands {
         outcomes: Vec<Outcome>,
         recalled: &[usize],
         pending: &mut Pending,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) {
         let Some((proposed, Proposal(submitters))) = self.proposed.remove(&block.height) else { return };
         if proposed.hash != block.hash && !planted!("foreign-outcome") {
@@ -188,7 +188,7 @@ impl Commands {
     }
 
     #[inline]
-    fn answer(&mut self, submitter: Submitter, outcome: Outcome, pending: &mut Pending, out: &mut Outbox) {
+    fn answer(&mut self, submitter: Submitter, outcome: Outcome, pending: &mut Pending, out: &mut OutputBuffer) {
         match submitter {
             Submitter::Client(token) => pending.answer(token, Answer::Outcome(outcome), out),
             Submitter::Peer(to, id) => self.reply_to_peer(to, id, ForwardResult::Outcome(outcome), out),
@@ -197,7 +197,7 @@ impl Commands {
     }
 
     /// Reports an unknown outcome for the commands in all proposed blocks up to `height`.
-    pub fn on_outcomes_lost(&mut self, height: Height, pending: &mut Pending, out: &mut Outbox) {
+    pub fn on_outcomes_lost(&mut self, height: Height, pending: &mut Pending, out: &mut OutputBuffer) {
         let above = self.proposed.split_off(&height.next());
         let lost = std::mem::replace(&mut self.proposed, above);
         for submitter in lost.into_values().flat_map(|(_, proposal)| proposal.0) {
@@ -211,7 +211,7 @@ impl Commands {
 
     /// Declines the blocks that can never commit because a later view has committed a block below them. Waiting for
     /// other blocks to take their heights could take indefinitely on an idle service.
-    pub fn retry_superseded(&mut self, committed: BlockRef, pending: &mut Pending, out: &mut Outbox) {
+    pub fn retry_superseded(&mut self, committed: BlockRef, pending: &mut Pending, out: &mut OutputBuffer) {
         if committed.view == self.committed_view {
             return;
         }
@@ -224,7 +224,7 @@ impl Commands {
     }
 
     /// Declines all queued commands, because this replica is not the leader.
-    pub fn return_queued(&mut self, pending: &mut Pending, out: &mut Outbox) {
+    pub fn return_queued(&mut self, pending: &mut Pending, out: &mut OutputBuffer) {
         self.queue_bytes = 0;
         let queue = std::mem::take(&mut self.queue);
         self.decline(queue.into_iter().map(|(submitter, _)| submitter), pending, out);
@@ -242,7 +242,12 @@ impl Commands {
     }
 
     /// Tells the submitters that their attempts will never commit, so that they can safely retry.
-    fn decline(&mut self, submitters: impl IntoIterator<Item = Submitter>, pending: &mut Pending, out: &mut Outbox) {
+    fn decline(
+        &mut self,
+        submitters: impl IntoIterator<Item = Submitter>,
+        pending: &mut Pending,
+        out: &mut OutputBuffer,
+    ) {
         for submitter in submitters {
             match submitter {
                 Submitter::Client(token) => pending.retry(token),
@@ -252,7 +257,7 @@ impl Commands {
         }
     }
 
-    fn reply_to_peer(&mut self, to: Slot, id: u64, result: ForwardResult, out: &mut Outbox) {
+    fn reply_to_peer(&mut self, to: Slot, id: u64, result: ForwardResult, out: &mut OutputBuffer) {
         self.forwarded.remove(&(to, id));
         out.send(to, PeerMessage::ForwardReply { id, result });
     }

@@ -36,7 +36,7 @@ use crate::consensus::{ConsensusView, CrashConsensus};
 use crate::execution::ReadyRead;
 use crate::links::RequestTiming;
 use crate::message::{ForwardResult, PeerMessage};
-use crate::output::{NEVER, Outbox};
+use crate::output::{NEVER, OutputBuffer};
 use crate::space::Screened;
 
 pub(crate) use commands::Proposal;
@@ -146,7 +146,7 @@ impl Requests {
         operation: Operation,
         deadline: Moment,
         consensus: &CrashConsensus,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) {
         // The process may have been frozen for longer than the service remembers the request's idempotency key.
         if deadline < now {
@@ -169,7 +169,7 @@ impl Requests {
     /// Reacts to leader changes and timeouts, and dispatches waiting requests. Returns a batch of reads for consensus
     /// to confirm.
     #[must_use]
-    pub fn poll(&mut self, now: Moment, consensus: &CrashConsensus, out: &mut Outbox) -> Option<ReadId> {
+    pub fn poll(&mut self, now: Moment, consensus: &CrashConsensus, out: &mut OutputBuffer) -> Option<ReadId> {
         self.commands.retry_superseded(consensus.committed(), &mut self.pending, out);
 
         let leader = self.reachable_leader(now, consensus);
@@ -206,7 +206,7 @@ impl Requests {
     }
 
     /// Starts an attempt at a pending request.
-    fn dispatch(&mut self, now: Moment, token: Token, leader: Slot, is_leader: bool, out: &mut Outbox) {
+    fn dispatch(&mut self, now: Moment, token: Token, leader: Slot, is_leader: bool, out: &mut OutputBuffer) {
         let forward_to = if is_leader { None } else { Some(leader) };
         match self.pending.start_attempt(now, token, forward_to) {
             Some(Operation::Command(command)) => {
@@ -236,7 +236,7 @@ impl Requests {
 
     /// Retries what was in progress with the previous leader, where that is safe. Blocks that this replica has already
     /// proposed are left alone, because the log decides their fate.
-    fn on_leader_changed(&mut self, is_leader: bool, out: &mut Outbox) {
+    fn on_leader_changed(&mut self, is_leader: bool, out: &mut OutputBuffer) {
         if !is_leader {
             self.commands.return_queued(&mut self.pending, out);
         }
@@ -246,7 +246,7 @@ impl Requests {
 
     /// Expires and retries requests. A periodic scan is cheaper than an index by deadline, which every request would
     /// have to update.
-    fn scan(&mut self, now: Moment, consensus: &CrashConsensus, out: &mut Outbox) {
+    fn scan(&mut self, now: Moment, consensus: &CrashConsensus, out: &mut OutputBuffer) {
         let has_expired_any = self.pending.expire(now, out);
         if has_expired_any {
             // Expired requests would otherwise pile up on a replica that cannot propose or is halted.
@@ -328,7 +328,7 @@ impl Requests {
     }
 
     /// Replaces or answers the queued commands that `screen` does not admit.
-    pub fn screen_queued(&mut self, screen: impl Fn(&Bytes) -> Screened, out: &mut Outbox) {
+    pub fn screen_queued(&mut self, screen: impl Fn(&Bytes) -> Screened, out: &mut OutputBuffer) {
         self.commands.screen(screen, &mut self.pending, out);
     }
 
@@ -339,23 +339,30 @@ impl Requests {
     }
 
     /// Records the block that a proposal became.
-    pub fn on_proposed(&mut self, proposal: Proposal, block: BlockRef, out: &mut Outbox) {
+    pub fn on_proposed(&mut self, proposal: Proposal, block: BlockRef, out: &mut OutputBuffer) {
         self.commands.on_proposed(proposal, block, &mut self.pending, out);
     }
 
     /// Answers the commands of an applied block, if this replica proposed it.
-    pub fn on_applied(&mut self, block: BlockRef, outcomes: Vec<Outcome>, recalled: &[usize], out: &mut Outbox) {
+    pub fn on_applied(&mut self, block: BlockRef, outcomes: Vec<Outcome>, recalled: &[usize], out: &mut OutputBuffer) {
         self.commands.on_applied(block, outcomes, recalled, &mut self.pending, out);
     }
 
     /// Gives up on the outcomes of all blocks up to `height`. A snapshot has replaced them, or they ran on a suspect
     /// state.
-    pub fn on_outcomes_lost(&mut self, height: Height, out: &mut Outbox) {
+    pub fn on_outcomes_lost(&mut self, height: Height, out: &mut OutputBuffer) {
         self.commands.on_outcomes_lost(height, &mut self.pending, out);
     }
 
     /// Handles a command that a peer has forwarded.
-    pub fn on_forward(&mut self, from: Slot, id: u64, command: Bytes, consensus: &CrashConsensus, out: &mut Outbox) {
+    pub fn on_forward(
+        &mut self,
+        from: Slot,
+        id: u64,
+        command: Bytes,
+        consensus: &CrashConsensus,
+        out: &mut OutputBuffer,
+    ) {
         if consensus.is_leader() {
             self.commands.on_forward(from, id, command, out);
         } else {
@@ -364,7 +371,7 @@ impl Requests {
     }
 
     /// Handles the reply to a command that this replica forwarded.
-    pub fn on_forward_reply(&mut self, from: Slot, id: u64, result: ForwardResult, out: &mut Outbox) {
+    pub fn on_forward_reply(&mut self, from: Slot, id: u64, result: ForwardResult, out: &mut OutputBuffer) {
         self.pending.on_forward_reply(from, id, result, self.leader, out);
     }
 
@@ -395,7 +402,7 @@ impl Requests {
         id: u64,
         height: Option<Height>,
         consensus: &CrashConsensus,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) {
         let was_in_flight = self.reads.on_index_reply(from, id, height);
         if was_in_flight && let Some(leader) = self.reachable_leader(now, consensus) {
@@ -404,12 +411,12 @@ impl Requests {
     }
 
     /// Handles the result of a read that was given to consensus.
-    pub fn on_read_decided(&mut self, id: ReadId, outcome: ReadOutcome, out: &mut Outbox) {
+    pub fn on_read_decided(&mut self, id: ReadId, outcome: ReadOutcome, out: &mut OutputBuffer) {
         self.reads.on_decided(id, outcome, &mut self.pending, out);
     }
 
     /// Ends reads whose clients have disconnected, as if they had expired.
-    pub fn on_abandoned(&mut self, reads: &[Token], out: &mut Outbox) {
+    pub fn on_abandoned(&mut self, reads: &[Token], out: &mut OutputBuffer) {
         for &token in reads {
             let Some(operation) = self.pending.operation(token) else { continue };
             let is_read = !matches!(operation, Operation::Command(_));
@@ -436,7 +443,7 @@ impl Requests {
         applied: Height,
         answers: Vec<(Token, Answer)>,
         unanswered: Vec<Token>,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) {
         for (token, answer) in answers {
             self.pending.answer(token, answer, out);
@@ -445,7 +452,7 @@ impl Requests {
     }
 
     /// Refuses all pending reads so that their clients try another replica.
-    pub fn refuse_reads(&mut self, refusal: Refusal, out: &mut Outbox) {
+    pub fn refuse_reads(&mut self, refusal: Refusal, out: &mut OutputBuffer) {
         self.pending.refuse_reads(refusal, out);
     }
 

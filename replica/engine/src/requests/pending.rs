@@ -20,7 +20,7 @@ use lockstep_types::{Outcome, Slot, planted};
 
 use crate::client::{Answer, Operation, Refusal, Token, wire_id};
 use crate::message::ForwardResult;
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 
 /// The maximum number of pending requests.
 pub(super) const PENDING_MAX: usize = 1 << 16;
@@ -152,7 +152,7 @@ impl Pending {
 
     /// Answers a request, if it is still pending.
     #[inline]
-    pub fn answer(&mut self, token: Token, answer: Answer, out: &mut Outbox) {
+    pub fn answer(&mut self, token: Token, answer: Answer, out: &mut OutputBuffer) {
         if self.close(token).is_some() {
             out.reply(token, answer);
         }
@@ -194,7 +194,7 @@ impl Pending {
 
     /// Ends an attempt whose outcome will not become known. Retries the request if that is safe, and fails it
     /// otherwise.
-    pub fn abandon_attempt(&mut self, token: Token, out: &mut Outbox) {
+    pub fn abandon_attempt(&mut self, token: Token, out: &mut OutputBuffer) {
         match self.requests.get(&token) {
             Some(request) if request.can_retry() => self.retry(token),
             Some(_) => self.answer(token, Answer::Refused(Refusal::LeaderLost), out),
@@ -203,7 +203,7 @@ impl Pending {
     }
 
     /// Answers a command whose current attempt this replica, as the leader, does not propose.
-    pub fn refuse_attempt(&mut self, token: Token, out: &mut Outbox) {
+    pub fn refuse_attempt(&mut self, token: Token, out: &mut OutputBuffer) {
         let Some(request) = self.requests.get(&token) else { return };
         // `Overloaded` would deny that an earlier attempt may have reached a log.
         let refusal =
@@ -230,7 +230,7 @@ impl Pending {
         delay: u64,
         leader: Option<Slot>,
         is_silent: impl Fn(Slot) -> bool,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) {
         let overdue = self.select(|request| request.is_overdue(now, delay, leader, &is_silent));
         for token in overdue {
@@ -239,7 +239,7 @@ impl Pending {
     }
 
     /// Refuses the requests whose deadline has passed. Returns whether there were any.
-    pub fn expire(&mut self, now: Moment, out: &mut Outbox) -> bool {
+    pub fn expire(&mut self, now: Moment, out: &mut OutputBuffer) -> bool {
         let expired = self.select(|request| request.deadline <= now);
         for &token in &expired {
             let never_proposed = self.requests[&token].attempts == 0;
@@ -249,7 +249,7 @@ impl Pending {
     }
 
     /// Refuses the requests that wait for a leader and arrived at least `timeout` microseconds ago.
-    pub fn refuse_undispatched(&mut self, now: Moment, timeout: u64, out: &mut Outbox) {
+    pub fn refuse_undispatched(&mut self, now: Moment, timeout: u64, out: &mut OutputBuffer) {
         let is_old =
             |token: &Token| self.requests.get(token).is_some_and(|request| now.since(request.arrived) >= timeout);
         let old: Vec<Token> = self.undispatched.iter().copied().filter(is_old).collect();
@@ -260,7 +260,7 @@ impl Pending {
     }
 
     /// Refuses all reads.
-    pub fn refuse_reads(&mut self, refusal: Refusal, out: &mut Outbox) {
+    pub fn refuse_reads(&mut self, refusal: Refusal, out: &mut OutputBuffer) {
         let reads = self.select(|request| !matches!(request.operation, Operation::Command(_)));
         for token in reads {
             self.answer(token, Answer::Refused(refusal), out);
@@ -268,7 +268,7 @@ impl Pending {
     }
 
     /// Answers a command with the stored result of its idempotency key.
-    pub fn answer_recalled(&mut self, token: Token, outcome: Outcome, out: &mut Outbox) {
+    pub fn answer_recalled(&mut self, token: Token, outcome: Outcome, out: &mut OutputBuffer) {
         out.mark_recalled(token, 0);
         self.answer(token, Answer::Outcome(outcome), out);
     }
@@ -280,7 +280,7 @@ impl Pending {
         id: u64,
         result: ForwardResult,
         leader: Option<Slot>,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) {
         let Some((token, request)) = self.find_forwarded(id) else { return };
         let is_command = matches!(request.operation, Operation::Command(_));

@@ -28,7 +28,7 @@ use super::pending::{Pending, RETRY_TIMEOUT};
 use crate::client::{Token, wire_id};
 use crate::execution::ReadyRead;
 use crate::message::PeerMessage;
-use crate::output::{NEVER, Outbox};
+use crate::output::{NEVER, OutputBuffer};
 
 /// The maximum number of reads in one task.
 const TASK_READS: usize = 2048;
@@ -185,7 +185,7 @@ impl Reads {
     }
 
     /// Handles the decision of consensus on a batch.
-    pub fn on_decided(&mut self, id: ReadId, outcome: ReadOutcome, pending: &mut Pending, out: &mut Outbox) {
+    pub fn on_decided(&mut self, id: ReadId, outcome: ReadOutcome, pending: &mut Pending, out: &mut OutputBuffer) {
         let Some(reader) = self.confirming.remove(&id) else { return };
         let height = match outcome {
             ReadOutcome::At(height) => Some(height),
@@ -203,7 +203,7 @@ impl Reads {
     }
 
     /// Requests a read index for the current batch, unless it must wait for an earlier request.
-    pub fn request_index(&mut self, now: Moment, leader: Slot, out: &mut Outbox) {
+    pub fn request_index(&mut self, now: Moment, leader: Slot, out: &mut OutputBuffer) {
         let limit = if self.pause == 0 { 1 } else { IN_FLIGHT_MAX };
         let has_room = self.in_flight.len() < limit;
         let Some(tokens) = self.close_batch(now, has_room) else { return };

@@ -13,7 +13,7 @@ use lockstep_types::{Digest, ServiceId, Slot, SnapshotRef};
 use super::transfer::PEER_TIMEOUT;
 use crate::jobs::Job;
 use crate::message::PeerMessage;
-use crate::output::{NEVER, Outbox};
+use crate::output::{NEVER, OutputBuffer};
 use crate::snapshot_files::manifest::Manifest;
 
 /// The state of a manifest-only fetch.
@@ -48,7 +48,7 @@ impl BaseFetch {
     }
 
     /// Requests the manifest from one of its `holders`, which must not be empty.
-    pub fn request(&mut self, now: Moment, snapshot: SnapshotRef, holders: &BTreeSet<Slot>, out: &mut Outbox) {
+    pub fn request(&mut self, now: Moment, snapshot: SnapshotRef, holders: &BTreeSet<Slot>, out: &mut OutputBuffer) {
         // The choice rotates with each timeout period, so an unresponsive peer is not asked every time.
         let period = now.as_micros() / PEER_TIMEOUT;
         let turn = period % holders.len() as u64;
@@ -58,7 +58,7 @@ impl BaseFetch {
     }
 
     /// Starts to store a peer's reply if it is the requested manifest.
-    pub fn on_reply(&mut self, digest: Digest, bytes: &Bytes, service: ServiceId, out: &mut Outbox) {
+    pub fn on_reply(&mut self, digest: Digest, bytes: &Bytes, service: ServiceId, out: &mut OutputBuffer) {
         if let BaseFetch::Requested { snapshot, .. } = *self
             && digest == snapshot.manifest
             && Digest::of(bytes) == digest

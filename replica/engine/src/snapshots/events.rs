@@ -13,7 +13,7 @@ use super::{KEPT_MAX, Snapshots, StateHealth};
 use crate::execution::Summary;
 use crate::jobs::{Job, RepairOutcome, SnapshotWrite, Sweep, Swept};
 use crate::message::PeerMessage;
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 use crate::snapshot_files::manifest::{Manifest, Snapshot};
 use crate::snapshot_files::{Loading, SnapshotError};
 
@@ -170,7 +170,7 @@ impl Snapshots {
         mut announced: Vec<SnapshotRef>,
         wants_reply: bool,
         log_base: Height,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) {
         announced.truncate(KEPT_MAX);
         let local = self.announceable();
@@ -201,7 +201,13 @@ impl Snapshots {
         self.server.on_request(now, from, digest, &self.catalog);
     }
 
-    pub fn on_chunk_read(&mut self, to: Slot, digest: Digest, bytes: Result<Bytes, SnapshotError>, out: &mut Outbox) {
+    pub fn on_chunk_read(
+        &mut self,
+        to: Slot,
+        digest: Digest,
+        bytes: Result<Bytes, SnapshotError>,
+        out: &mut OutputBuffer,
+    ) {
         // A damaged chunk does not affect the state in memory. An older snapshot is offered until it is repaired.
         if let Err(error) = &bytes {
             self.record_damage(error);
@@ -228,7 +234,7 @@ impl Snapshots {
     }
 
     /// Handles a manifest or a chunk from a peer. `bytes` is `None` if the peer does not have it.
-    pub fn on_chunk(&mut self, now: Moment, from: Slot, digest: Digest, bytes: Option<Bytes>, out: &mut Outbox) {
+    pub fn on_chunk(&mut self, now: Moment, from: Slot, digest: Digest, bytes: Option<Bytes>, out: &mut OutputBuffer) {
         self.take_damaged_chunk(from, digest, bytes.as_ref(), out);
         let had_manifest = self.fetcher.transfer().and_then(Transfer::manifest).is_some();
         if self.sweeper.is_running() && !had_manifest {
@@ -345,7 +351,7 @@ impl Snapshots {
         self.on_chunks_repaired(outcome.repaired);
     }
 
-    pub fn on_swept(&mut self, now: Moment, swept: Swept, out: &mut Outbox) {
+    pub fn on_swept(&mut self, now: Moment, swept: Swept, out: &mut OutputBuffer) {
         let Swept { rest, removed, loose, error, manifests_remain } = swept;
         self.sweeper.on_scanned();
         self.catalog.add_loose(loose);

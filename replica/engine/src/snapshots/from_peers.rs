@@ -15,7 +15,7 @@ use super::Snapshots;
 use crate::consensus::{ConsensusView, CrashConsensus};
 use crate::jobs::Job;
 use crate::message::PeerMessage;
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 use crate::search::Search;
 use crate::snapshot_files::{SnapshotError, read_chunk};
 
@@ -31,7 +31,7 @@ pub(super) struct ChunkSearch {
 impl Snapshots {
     /// Sends the requests for damaged chunks that are due.
     #[inline]
-    pub fn fetch_damaged(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut Outbox) {
+    pub fn fetch_damaged(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut OutputBuffer) {
         if now < self.chunks.search.deadline() {
             return;
         }
@@ -47,7 +47,13 @@ impl Snapshots {
     }
 
     /// Starts to store a peer's reply if it is a damaged chunk. Anything else in its place counts as a refusal.
-    pub(super) fn take_damaged_chunk(&mut self, from: Slot, digest: Digest, bytes: Option<&Bytes>, out: &mut Outbox) {
+    pub(super) fn take_damaged_chunk(
+        &mut self,
+        from: Slot,
+        digest: Digest,
+        bytes: Option<&Bytes>,
+        out: &mut OutputBuffer,
+    ) {
         if !self.chunks.search.wants(digest) {
             return;
         }
@@ -98,7 +104,7 @@ impl Snapshots {
 // Agreement, as far as a single peer can tell of it.
 impl Snapshots {
     /// Tells a peer that wants a snapshot which ones are agreed. Only the crash model takes a peer's word for that.
-    pub fn send_offer(&self, to: Slot, _: &CrashConsensus, out: &mut Outbox) {
+    pub fn send_offer(&self, to: Slot, _: &CrashConsensus, out: &mut OutputBuffer) {
         let agreed: Vec<SnapshotRef> = self.catalog.agreements().iter().copied().collect();
         if !agreed.is_empty() {
             out.send(to, PeerMessage::Offer { kept: self.announceable(), agreed });

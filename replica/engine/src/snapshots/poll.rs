@@ -17,7 +17,7 @@ use crate::consensus::ConsensusView;
 use crate::jobs::{ChunkRepair, Job, Sweep};
 use crate::log::Log;
 use crate::message::PeerMessage;
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 
 /// The members that receive an announcement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Snapshots {
     }
 
     /// Rereads the damaged chunks that could not be repaired from the state.
-    pub fn reread_damaged(&mut self, now: Moment, health: StateHealth, log_base: Height, out: &mut Outbox) {
+    pub fn reread_damaged(&mut self, now: Moment, health: StateHealth, log_base: Height, out: &mut OutputBuffer) {
         self.start_repair(now, None, health, log_base, out);
     }
 
@@ -47,7 +47,7 @@ impl Snapshots {
         wants_new: bool,
         health: StateHealth,
         consensus: &impl ConsensusView,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) {
         self.announcements.schedule(now.plus(self.options.announce_interval));
         let local = self.announceable();
@@ -94,7 +94,7 @@ impl Snapshots {
 
     /// Serves the requests of peers and releases the snapshots that they and backups have stopped reading. `busy` is
     /// the time for which a state that has spilled has executed blocks.
-    pub fn serve(&mut self, now: Moment, health: StateHealth, busy: Option<u64>, out: &mut Outbox) {
+    pub fn serve(&mut self, now: Moment, health: StateHealth, busy: Option<u64>, out: &mut OutputBuffer) {
         // A tight disk will soon compact the log that the peer needs after this snapshot.
         let load = if self.catalog.is_disk_tight() { None } else { busy };
         self.server.observe_load(now, load);
@@ -130,7 +130,7 @@ impl Snapshots {
         consensus: &impl ConsensusView,
         log: &Log<impl Disk>,
         executor: Option<&Executor>,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) {
         if self.catalog.has_unrecorded_agreement() {
             self.sweeper.request();
@@ -178,7 +178,13 @@ impl Snapshots {
     }
 
     /// Starts the next step of the snapshot that is being written, unless it must wait.
-    pub fn continue_write(&mut self, now: Moment, time: LogTime, consensus: &impl ConsensusView, out: &mut Outbox) {
+    pub fn continue_write(
+        &mut self,
+        now: Moment,
+        time: LogTime,
+        consensus: &impl ConsensusView,
+        out: &mut OutputBuffer,
+    ) {
         let not_before = |mut progress: Progress| {
             progress.is_urgent |= self.catalog.is_disk_tight();
             self.pace.next_step(now, time, Turn::of(consensus.me(), consensus.config()), &progress)
@@ -190,7 +196,7 @@ impl Snapshots {
         }
     }
 
-    fn advance_transfer(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut Outbox) {
+    fn advance_transfer(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut OutputBuffer) {
         while let Some(step) = self.fetcher.next_step(now, || consensus.leader(now)) {
             match step {
                 TransferStep::Request(peer, digest) => out.send(peer, PeerMessage::FetchChunk { digest }),
@@ -208,7 +214,7 @@ impl Snapshots {
     }
 
     /// Starts a sweep, unless some operation needs files that the sweep would not know about.
-    fn start_sweep(&mut self, out: &mut Outbox) {
+    fn start_sweep(&mut self, out: &mut OutputBuffer) {
         let transfer = self.fetcher.transfer();
         let fetching = transfer.and_then(Transfer::manifest);
         let awaits_manifest = transfer.is_some() && fetching.is_none();
@@ -232,7 +238,7 @@ impl Snapshots {
         state: Option<&Executor>,
         health: StateHealth,
         log_base: Height,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) {
         let damaged = self.catalog.damaged_chunks();
         let is_busy = self.repairer.is_running() || self.writer.is_busy();
@@ -252,7 +258,7 @@ impl Snapshots {
     }
 
     /// Requests the manifest of the newest agreed snapshot up to which the log could be compacted.
-    fn fetch_base(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut Outbox) {
+    fn fetch_base(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut OutputBuffer) {
         let highest = consensus.durable_height().min(consensus.committed().height);
         let heights = consensus.log_base().next()..=highest;
         let suitable =
@@ -311,7 +317,7 @@ impl Snapshots {
     }
 
     /// Passes newly found damage on to the host.
-    pub fn report_damage(&mut self, out: &mut Outbox) {
+    pub fn report_damage(&mut self, out: &mut OutputBuffer) {
         out.report_damage(self.unreported.drain(..));
     }
 }

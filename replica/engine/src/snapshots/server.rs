@@ -16,7 +16,7 @@ use super::catalog::Catalog;
 use super::transfer::PEER_TIMEOUT_MAX;
 use crate::jobs::Job;
 use crate::message::PeerMessage;
-use crate::output::{NEVER, Outbox};
+use crate::output::{NEVER, OutputBuffer};
 
 /// The maximum number of queued requests per peer. A correct peer has fewer in flight.
 const QUEUED_PER_PEER_MAX: usize = 16;
@@ -98,7 +98,7 @@ impl Server {
     ///
     /// The condition of this replica and of its snapshots does not matter. A peer asks only for a digest that it has a
     /// reason to trust, and verifies the reply.
-    pub fn serve(&mut self, now: Moment, catalog: &Catalog, bytes_per_second: Option<u64>, out: &mut Outbox) {
+    pub fn serve(&mut self, now: Moment, catalog: &Catalog, bytes_per_second: Option<u64>, out: &mut OutputBuffer) {
         while now >= self.next_at
             && self.reads < READS_MAX
             && let Some((to, digest)) = self.queue.pop_front()
@@ -142,7 +142,7 @@ impl Server {
     }
 
     /// Sends a chunk that a job has read, or a refusal if the read failed.
-    pub fn send_chunk(&mut self, to: Slot, digest: Digest, bytes: Option<Bytes>, out: &mut Outbox) {
+    pub fn send_chunk(&mut self, to: Slot, digest: Digest, bytes: Option<Bytes>, out: &mut OutputBuffer) {
         self.reads -= 1;
         if let Some(position) = self.unlisted.iter().position(|unlisted| *unlisted == digest) {
             self.unlisted.swap_remove(position);
@@ -194,11 +194,11 @@ mod tests {
     const CHUNK: &[u8] = &[7; 1_000];
 
     /// Returns a server that a peer has flooded with requests for one chunk.
-    fn flooded() -> (Server, Catalog, Outbox) {
+    fn flooded() -> (Server, Catalog, OutputBuffer) {
         let (mut server, mut catalog) = (Server::default(), Catalog::default());
         catalog.add_installed(Snapshot::new(manifest_of(3, &[CHUNK])));
         (0..100).for_each(|_| server.on_request(Moment::default(), PEER, Digest::of(CHUNK), &catalog));
-        (server, catalog, Outbox::new(Epoch::FIRST))
+        (server, catalog, OutputBuffer::new(Epoch::FIRST))
     }
 
     #[test]

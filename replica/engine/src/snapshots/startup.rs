@@ -18,7 +18,7 @@ use super::{SnapshotOptions, Snapshots};
 use crate::fence::Fence;
 use crate::jobs::Job;
 use crate::log::{BaseKind, Bases};
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 use crate::parallel::join;
 use crate::snapshot_files::manifest::{self, Chunk, Manifest, Snapshot};
 use crate::snapshot_files::{Loading, MachineSpec, SnapshotError, agreed, inventory, with_context};
@@ -152,7 +152,7 @@ impl Snapshots {
     ///
     /// # Errors
     /// `open_log` fails, or a newer release wrote a snapshot. If its first chunk shows that, `open_log` does not run.
-    pub fn load_beside<L, E: From<SnapshotError>>(
+    pub fn load_while_opening_log<L, E: From<SnapshotError>>(
         &mut self,
         disk: &impl Disk,
         open_log: impl FnOnce(&mut Self) -> Result<L, E>,
@@ -257,7 +257,7 @@ impl Snapshots {
     }
 
     /// Starts to verify the chunks that startup did not read. `loaded` is the height of a snapshot that it has read.
-    pub fn start_verification(&mut self, loaded: Option<Height>, out: &mut Outbox) {
+    pub fn start_verification(&mut self, loaded: Option<Height>, out: &mut OutputBuffer) {
         let loaded = self.catalog.with_chunks().find(|snapshot| Some(snapshot.height()) == loaded);
         let was_read =
             |chunk| self.catalog.damaged_chunks().contains(&chunk) || loaded.is_some_and(|loaded| loaded.has(chunk));
@@ -271,14 +271,14 @@ impl Snapshots {
 
     /// Verifies all chunks again, because one has cost the replica its state. Damage often comes in clusters, and each
     /// attempt to load a snapshot would find only the first.
-    pub fn verify_again(&mut self, out: &mut Outbox) {
+    pub fn verify_again(&mut self, out: &mut OutputBuffer) {
         if !self.is_verifying {
             self.start_verification(None, out);
         }
     }
 
     /// Handles the result of a verification job and starts the next one.
-    pub fn on_verified(&mut self, damaged: &[SnapshotError], rest: Vec<Chunk>, out: &mut Outbox) {
+    pub fn on_verified(&mut self, damaged: &[SnapshotError], rest: Vec<Chunk>, out: &mut OutputBuffer) {
         for error in damaged {
             if error.damaged_chunk().is_some_and(|chunk| self.catalog.keeps_chunk(chunk)) {
                 self.record_damage(error);
@@ -291,7 +291,7 @@ impl Snapshots {
     }
 
     /// Starts a job for the next chunks that are still in use. Jobs run in order, so no sweep removes them first.
-    fn verify_next(&mut self, mut rest: Vec<Chunk>, out: &mut Outbox) {
+    fn verify_next(&mut self, mut rest: Vec<Chunk>, out: &mut OutputBuffer) {
         let mut chunks = Vec::new();
         let mut bytes = 0;
         while bytes < VERIFY_BYTES_PER_JOB

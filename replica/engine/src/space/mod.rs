@@ -177,7 +177,7 @@ pub(crate) struct Space {
     /// The height of the last snapshot command that this replica proposed for a report.
     snapshot_height: Height,
     /// Whether a report has arrived since the last plan.
-    has_news: bool,
+    has_events: bool,
     held_since: Option<Moment>,
 }
 
@@ -193,7 +193,7 @@ impl Space {
             unlogged: UnloggedQuota::default(),
             proposed: None,
             snapshot_height: Height::ZERO,
-            has_news: false,
+            has_events: false,
             held_since: None,
         }
     }
@@ -236,7 +236,7 @@ impl Space {
             return;
         }
         self.reports.insert(from, (now, report));
-        self.has_news = true;
+        self.has_events = true;
         // The decision stands until the disk recovers, because the space on the other disks varies between snapshots.
         if report.level == DiskLevel::Normal {
             self.left_behind.remove(&from);
@@ -280,8 +280,8 @@ impl Space {
     }
 
     /// Returns whether the leader should make a plan even if it has nothing else to propose.
-    pub fn has_news(&self) -> bool {
-        self.has_news
+    pub fn has_events(&self) -> bool {
+        self.has_events
     }
 
     /// Returns the time since which every plan has held the writes back.
@@ -299,7 +299,7 @@ impl Space {
         has_level_6: impl Fn(Slot) -> bool,
         consensus: &impl ConsensusView,
     ) -> Plan {
-        self.has_news = false;
+        self.has_events = false;
 
         // The fullest disk decides, among those of the voters that the service waits for.
         let mut level = DiskLevel::Normal;
@@ -395,7 +395,7 @@ impl Space {
     pub fn on_not_leader(&mut self) {
         self.proposed = None;
         self.snapshot_height = Height::ZERO;
-        self.has_news = false;
+        self.has_events = false;
         self.held_since = None;
     }
 

@@ -23,7 +23,7 @@ use crate::consensus::ConsensusView;
 use crate::damage::Damage;
 use crate::jobs::Job;
 use crate::log::{encode_reference, read_reference};
-use crate::output::{NEVER, Outbox};
+use crate::output::{NEVER, OutputBuffer};
 use crate::sealed;
 use crate::snapshot_files::MachineSpec;
 use crate::snapshot_files::packs::file_name;
@@ -177,7 +177,7 @@ impl Checkpoints {
     }
 
     /// Handles the end of a job. `written` is `None` if it has failed, and `Some(None)` if it has left no file.
-    pub fn on_changed(&mut self, now: Moment, written: Option<Option<Checkpoint>>, out: &mut Outbox) {
+    pub fn on_changed(&mut self, now: Moment, written: Option<Option<Checkpoint>>, out: &mut OutputBuffer) {
         let file = match written {
             Some(Some(checkpoint)) => File::Stored(checkpoint),
             Some(None) => File::Absent,
@@ -195,7 +195,7 @@ impl Checkpoints {
         now: Moment,
         state: &Executor,
         situation: &Situation<'_, impl ConsensusView>,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) {
         if self.next.is_some() || !matches!(self.file, File::Absent) {
             self.update(now, state, situation, out);
@@ -208,7 +208,7 @@ impl Checkpoints {
         now: Moment,
         state: &Executor,
         situation: &Situation<'_, impl ConsensusView>,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) {
         let Situation { consensus, is_disk_tight, is_halted, .. } = *situation;
         let is_valid = |lineage: Option<u64>| lineage == state.lineage() && !is_halted;
@@ -240,7 +240,7 @@ impl Checkpoints {
     }
 
     /// Starts the job that replaces the file, or that removes it if there is no `write`.
-    fn start_job(&mut self, write: Option<Box<CheckpointWrite>>, out: &mut Outbox) {
+    fn start_job(&mut self, write: Option<Box<CheckpointWrite>>, out: &mut OutputBuffer) {
         let stored = match std::mem::replace(&mut self.file, File::Absent) {
             File::Stored(stored) => Some(stored),
             File::Absent | File::Changing(_) | File::Unwanted(_) => None,

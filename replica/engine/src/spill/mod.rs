@@ -17,7 +17,7 @@ use checkpoint::Checkpoints;
 use crate::consensus::ConsensusView;
 use crate::execution::Summary;
 use crate::jobs::Job;
-use crate::output::{NEVER, Outbox};
+use crate::output::{NEVER, OutputBuffer};
 
 /// Microseconds before a failed compaction or removal is tried again.
 const RETRY: u64 = 1_000_000;
@@ -75,7 +75,7 @@ impl Spill {
     /// `packs` are those that an earlier process has left.
     pub fn new(volume: Arc<Volume>, options: SpillOptions, mut packs: Vec<u64>, checkpoints: Checkpoints) -> Self {
         // A checkpoint that was opened in vain has released its files, which are among those found at the start.
-        volume.take_news();
+        volume.take_events();
         packs.retain(|pack| !volume.is_in_use(FileId::Pack(*pack)));
         Spill {
             volume,
@@ -125,7 +125,13 @@ impl Spill {
     }
 
     /// Continues a compaction, unless the state has lost its inputs. `executor` is `None` while a task has it.
-    pub fn on_compacted(&mut self, level: usize, compacted: Compacted, executor: Option<&Executor>, out: &mut Outbox) {
+    pub fn on_compacted(
+        &mut self,
+        level: usize,
+        compacted: Compacted,
+        executor: Option<&Executor>,
+        out: &mut OutputBuffer,
+    ) {
         match compacted {
             Compacted::Partly(rest) if executor.is_none_or(|executor| executor.awaits(&rest)) => {
                 out.start_job(Job::Compact(level, rest));
@@ -167,14 +173,14 @@ impl Spill {
         now: Moment,
         executor: &mut Executor,
         situation: &Situation<'_, impl ConsensusView>,
-        out: &mut Outbox,
+        out: &mut OutputBuffer,
     ) -> bool {
         if !self.unused_packs.is_empty() && now >= self.remove_at {
             out.start_job(Job::RemovePacks(std::mem::take(&mut self.unused_packs)));
         }
         if executor.instance_memory_bytes() != self.instance_bytes {
             self.instance_bytes = executor.instance_memory_bytes();
-            self.options = self.options.beside(self.instance_bytes);
+            self.options = self.options.with_room_for_instance(self.instance_bytes);
             self.volume.resize_cache(self.options.sizes.cache);
         }
 
@@ -204,7 +210,7 @@ impl Spill {
     }
 
     /// Puts the finished tables into the state in place of their inputs. Returns whether there were any.
-    fn take_tables(&mut self, executor: &mut Executor, out: &mut Outbox) -> bool {
+    fn take_tables(&mut self, executor: &mut Executor, out: &mut OutputBuffer) -> bool {
         if self.finished.is_empty() {
             return false;
         }
@@ -221,7 +227,7 @@ impl Spill {
     }
 
     /// Starts the compactions that are due in the lowest `level_count` levels.
-    fn start_compactions(&mut self, executor: &Executor, level_count: usize, out: &mut Outbox) {
+    fn start_compactions(&mut self, executor: &Executor, level_count: usize, out: &mut OutputBuffer) {
         for (number, level) in self.levels[..level_count].iter_mut().enumerate() {
             if *level == Level::Idle
                 && let Some(compaction) = executor.compaction(number)

@@ -52,11 +52,11 @@ const BEYOND_SHARE_PAUSE: Duration = Duration::from_secs(5);
 
 /// An item of a stream of subscriptions.
 #[derive(Debug)]
-pub enum News {
+pub enum LiveItem {
     /// The position of a query among those of the stream, and its new result.
     Result(usize, Result<Bytes, Failure>),
     /// The stream is alive.
-    Nothing,
+    KeepAlive,
 }
 
 /// The live queries of one replica or gateway.
@@ -93,7 +93,7 @@ impl Live {
         account: &Account,
         share: &Arc<Share>,
         queries: Vec<Bytes>,
-    ) -> Result<BoxStream<'static, Result<News, WatchError>>, CallError> {
+    ) -> Result<BoxStream<'static, Result<LiveItem, WatchError>>, CallError> {
         let machine = self.backend.accepting(None).map_err(CallError::Refused)?;
         if machine != MachineKind::Wasm {
             let detail = "only your own state machine has live queries".into();
@@ -143,10 +143,10 @@ struct Subscription {
 
 impl Subscription {
     /// Returns the results, each marked with the query's `position` in the stream.
-    fn into_stream(self, position: usize) -> BoxStream<'static, Result<News, WatchError>> {
+    fn into_stream(self, position: usize) -> BoxStream<'static, Result<LiveItem, WatchError>> {
         let results = stream::unfold(self, move |mut subscription| async move {
             let item = match subscription.next().await {
-                Ok(result) => Ok(News::Result(position, result)),
+                Ok(result) => Ok(LiveItem::Result(position, result)),
                 Err(refusal) => Err(WatchError::Refused(refusal)),
             };
             Some((item, subscription))
@@ -209,7 +209,7 @@ impl Subscription {
 }
 
 /// Returns the items that keep an idle stream alive, and an error once the backend would not notice a change.
-fn keep_alives(backend: Backend) -> impl Stream<Item = Result<News, WatchError>> {
+fn keep_alives(backend: Backend) -> impl Stream<Item = Result<LiveItem, WatchError>> {
     const CHECKS_PER_SIGN: u64 = KEEP_ALIVE_INTERVAL.as_secs() / CHECK_INTERVAL.as_secs();
     let checks = stream::unfold((backend, StreamHealth::for_queries()), |(backend, mut health)| async move {
         let checked = check_after_pause(&backend, &mut health).await;
@@ -218,7 +218,7 @@ fn keep_alives(backend: Backend) -> impl Stream<Item = Result<News, WatchError>>
     checks.zip(stream::iter(1..)).filter_map(|(checked, count)| {
         ready(match checked {
             Err(error) => Some(Err(error)),
-            Ok(()) if count % CHECKS_PER_SIGN == 0 => Some(Ok(News::Nothing)),
+            Ok(()) if count % CHECKS_PER_SIGN == 0 => Some(Ok(LiveItem::KeepAlive)),
             Ok(()) => None,
         })
     })

@@ -33,7 +33,8 @@ impl SpillOptions {
     /// Returns the options for a process with this memory limit, if it has one.
     pub fn within(memory_bytes: Option<u64>) -> Self {
         let sizes = VolumeSizes::default();
-        SpillOptions { resident_bytes: u64::MAX, recent_bytes: RECENT_BYTES_MAX, sizes, memory_bytes }.beside(0)
+        SpillOptions { resident_bytes: u64::MAX, recent_bytes: RECENT_BYTES_MAX, sizes, memory_bytes }
+            .with_room_for_instance(0)
     }
 
     /// Returns the options that leave room for code whose instances may have this much memory.
@@ -41,7 +42,7 @@ impl SpillOptions {
     /// The state gets a third of the rest. Writing or installing a snapshot can double it, and the clients get a third
     /// too. The largest call must also fit beside it, because all replicas would execute that again after a restart.
     #[must_use]
-    pub fn beside(self, instance_bytes: u64) -> Self {
+    pub fn with_room_for_instance(self, instance_bytes: u64) -> Self {
         let Some(memory) = self.memory_bytes else { return self };
         let call_bytes = if instance_bytes > 0 { CodeLimits::call_bytes(instance_bytes) } else { 0 };
         let rest = memory.saturating_sub(CodeLimits::PROCESS_BYTES);
@@ -89,7 +90,7 @@ impl Executor {
     #[cold]
     pub(super) fn spill_to_scratch(&mut self) {
         let Some(scratch) = self.scratch.clone() else { return };
-        let options = scratch.options.beside(self.instance_memory_bytes());
+        let options = scratch.options.with_room_for_instance(self.instance_memory_bytes());
         scratch.volume.resize_cache(options.sizes.cache);
         if self.recent_bytes() <= options.seal_bytes(self) {
             return;
@@ -178,7 +179,7 @@ mod tests {
     #[test]
     fn memory_leaves_room_for_the_largest_call() {
         let in_mib = |memory: u64, instance: u64| {
-            let options = SpillOptions::within(Some(memory << 20)).beside(instance << 20);
+            let options = SpillOptions::within(Some(memory << 20)).with_room_for_instance(instance << 20);
             [options.resident_bytes, options.recent_bytes, options.sizes.cache as u64].map(|bytes| bytes >> 20)
         };
         assert_eq!(in_mib(512, 0), [224, 32, 96]);

@@ -52,7 +52,7 @@ pub(crate) use table::TableBuilder;
 use tree::PREFETCH_BATCH;
 pub use value::{Key, Stored, Value};
 use value::{append_bytes, append_with};
-pub use volume::{FileId, Files, ReadFault, Volume, VolumeNews, VolumeSizes, try_reading};
+pub use volume::{FileId, Files, ReadFault, Volume, VolumeEvents, VolumeSizes, try_reading};
 
 use crate::index::Indexes;
 use crate::reads::Recorder;

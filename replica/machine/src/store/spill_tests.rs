@@ -86,7 +86,7 @@ impl Spilling {
         if let Some(table) = self.finished[level].take() {
             self.store.replace_layers(&table, &mut Retired::default());
         }
-        for file in self.volume.take_news().into_iter().flat_map(|news| news.released) {
+        for file in self.volume.take_events().into_iter().flat_map(|events| events.released) {
             if !self.volume.is_in_use(file) {
                 self.memory.files.lock().unwrap().remove(&file);
             }
@@ -221,7 +221,7 @@ fn no_flipped_bit_and_no_misplaced_file_becomes_a_result() {
         for damaged in flipped.chain(intact.values().filter(|other| *other != contents).cloned()).chain([Vec::new()]) {
             memory.files.lock().unwrap().insert(*file, damaged);
             assert_eq!(try_reading(read).unwrap_err().file, *file);
-            assert_eq!(volume.take_news().unwrap().faults[0].file, *file);
+            assert_eq!(volume.take_events().unwrap().faults[0].file, *file);
         }
         memory.files.lock().unwrap().insert(*file, contents.clone());
     }

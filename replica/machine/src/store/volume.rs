@@ -57,7 +57,7 @@ pub trait Files: fmt::Debug + Send + Sync {
     /// Creates a pack.
     fn write(&self, pack: u64, contents: &[u8]) -> io::Result<()>;
 
-    /// Notes that no store uses a pack any longer. It must not block. [`Volume::take_news`] reports the same.
+    /// Notes that no store uses a pack any longer. It must not block. [`Volume::take_events`] reports the same.
     fn release(&self, _pack: u64) {}
 }
 
@@ -98,9 +98,9 @@ pub fn try_reading<T>(read: impl FnOnce() -> T) -> Result<T, ReadFault> {
     catch_unwind(AssertUnwindSafe(read)).map_err(|payload| *payload.downcast().unwrap_or_else(|it| resume_unwind(it)))
 }
 
-/// What has happened to the files since the last [`Volume::take_news`], on any thread.
+/// What has happened to the files since the last [`Volume::take_events`], on any thread.
 #[derive(Debug, Default)]
-pub struct VolumeNews {
+pub struct VolumeEvents {
     /// The files that no store uses any longer.
     pub released: Vec<FileId>,
     /// The reads that have failed, one for each file.
@@ -116,8 +116,8 @@ pub struct Volume {
     pages: Cache,
     next_number: AtomicU64,
     open: Mutex<BTreeMap<FileId, Weak<File>>>,
-    news: Mutex<VolumeNews>,
-    has_news: AtomicBool,
+    events: Mutex<VolumeEvents>,
+    has_events: AtomicBool,
     reads: AtomicU64,
 }
 
@@ -131,8 +131,8 @@ impl Volume {
             pages: Cache::default(),
             next_number: first_pack.into(),
             open: Mutex::default(),
-            news: Mutex::default(),
-            has_news: false.into(),
+            events: Mutex::default(),
+            has_events: false.into(),
             reads: 0.into(),
         };
         volume.resize_cache(sizes.cache);
@@ -160,22 +160,22 @@ impl Volume {
         lock(&self.open).contains_key(&file)
     }
 
-    /// Returns whether there are news to take.
+    /// Returns whether there are events to take.
     #[inline]
-    pub fn has_news(&self) -> bool {
-        self.has_news.load(Ordering::Relaxed)
+    pub fn has_events(&self) -> bool {
+        self.has_events.load(Ordering::Relaxed)
     }
 
-    /// Takes the news, if there are any.
+    /// Takes the events, if there are any.
     #[inline]
-    pub fn take_news(&self) -> Option<VolumeNews> {
-        let has_news = self.has_news() && self.has_news.swap(false, Ordering::AcqRel);
-        has_news.then(|| std::mem::take(&mut *lock(&self.news)))
+    pub fn take_events(&self) -> Option<VolumeEvents> {
+        let has_events = self.has_events() && self.has_events.swap(false, Ordering::AcqRel);
+        has_events.then(|| std::mem::take(&mut *lock(&self.events)))
     }
 
-    fn report(&self, add: impl FnOnce(&mut VolumeNews)) {
-        add(&mut lock(&self.news));
-        self.has_news.store(true, Ordering::Release);
+    fn report(&self, add: impl FnOnce(&mut VolumeEvents)) {
+        add(&mut lock(&self.events));
+        self.has_events.store(true, Ordering::Release);
     }
 
     /// Returns a number that this volume never returns again.
@@ -279,9 +279,9 @@ impl File {
         });
         if let Err(error) = read {
             let fault = ReadFault { file: self.id, reason: error.to_string() };
-            self.volume.report(|news| {
-                news.faults.retain(|known| known.file != fault.file);
-                news.faults.push(fault.clone());
+            self.volume.report(|events| {
+                events.faults.retain(|known| known.file != fault.file);
+                events.faults.push(fault.clone());
             });
             resume_unwind(Box::new(fault));
         }
@@ -314,7 +314,7 @@ impl Drop for File {
                 self.volume.files.release(number);
             }
             if self.is_written() {
-                self.volume.report(|news| news.released.push(self.id));
+                self.volume.report(|events| events.released.push(self.id));
             }
         }
     }

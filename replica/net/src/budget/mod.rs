@@ -6,10 +6,10 @@
 //!
 //! A call takes from the [`Pool`]s of calls, messages and pending requests in that order, and a pending request waits
 //! for no pool. Waiting therefore cannot deadlock. Memory that is held for a client which has stopped sending or
-//! reading is taken back once it is [in the way](Account::is_in_the_way).
+//! reading is taken back once it is [in the way](Account::holds_scarce_memory).
 
 mod ledger;
-mod pace;
+mod receive_rate;
 mod responses;
 #[cfg(test)]
 mod tests;
@@ -31,7 +31,7 @@ use tonic::Status;
 use tonic::codegen::http::Extensions;
 
 use ledger::{Claim, Ledger, Ticket};
-pub use pace::Pace;
+pub use receive_rate::ReceiveRate;
 pub use responses::SMALL_REPLY_BYTES;
 
 /// The longest wait for memory, for work that has no earlier deadline.
@@ -299,13 +299,13 @@ impl Account {
     }
 
     /// Returns whether this connection is in the way in any pool but that of watches, which may stay idle.
-    pub fn is_in_the_way(&self) -> bool {
+    pub fn holds_scarce_memory(&self) -> bool {
         let pools = [Pool::Buffers, Pool::Calls, Pool::Messages, Pool::Responses, Pool::Streams];
-        pools.into_iter().any(|pool| self.is_in_the_way_of(pool))
+        pools.into_iter().any(|pool| self.holds_scarce_memory_of(pool))
     }
 
     /// Returns whether a pool is short, and this connection has at least half as much of it as the average one.
-    pub fn is_in_the_way_of(&self, pool: Pool) -> bool {
+    pub fn holds_scarce_memory_of(&self, pool: Pool) -> bool {
         let held = self.held(pool);
         let ledger = self.0.budget.ledger(pool);
         let has_half_of_average = held > 0 && 2 * held * ledger.holders >= ledger.used;

@@ -31,7 +31,7 @@ fn each_connection_leaves_room_for_the_next() {
     let held = accounts.each_ref().map(|it| std::iter::from_fn(|| it.admit(POOL, MIB).ok()).collect::<Vec<_>>());
     assert_eq!(held.each_ref().map(Vec::len), [8, 4, 2, 0, 0]);
     assert!(accounts[4].admit(POOL, POOL.allowance()).is_ok() && accounts[4].charge(POOL, 2 * MIB).is_ok());
-    assert!(accounts[0].is_in_the_way() && !accounts[4].is_in_the_way());
+    assert!(accounts[0].holds_scarce_memory() && !accounts[4].holds_scarce_memory());
     drop(held);
     assert_eq!(accounts[0].0.budget.total_used(), 0);
 }
@@ -89,9 +89,9 @@ async fn slow_sender_loses_its_memory_only_when_it_is_needed() {
     let [slow, other] = accounts();
     let mut receiving = pin!(async {
         let charge = slow.admit(POOL, 8 * MIB).unwrap();
-        let mut pace = Pace::of(&charge);
-        while pace.receive(pin!(sleep(33 * STEP))).await.is_ok() {
-            pace.count(1000);
+        let mut rate = ReceiveRate::of(&charge);
+        while rate.receive(pin!(sleep(33 * STEP))).await.is_ok() {
+            rate.count(1000);
         }
     });
     assert!(timeout(10 * STALL_TIMEOUT, &mut receiving).await.is_err());
@@ -118,7 +118,7 @@ async fn only_large_holders_are_in_the_way_and_only_of_others() {
     for (waiter, expected) in [(&large, false), (&other, true)] {
         let mut waiting = pin!(waiter.wait(POOL, 8 * MIB));
         assert!(timeout(STEP, &mut waiting).await.is_err());
-        assert_eq!((large.is_in_the_way(), small.is_in_the_way()), (expected, false));
+        assert_eq!((large.holds_scarce_memory(), small.holds_scarce_memory()), (expected, false));
     }
 }
 

@@ -21,13 +21,13 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 
-use crate::budget::{Account, Charge, Pace, Pool};
+use crate::budget::{Account, Charge, Pool, ReceiveRate};
 
 /// The size of the message prefix: a compression flag and a 32-bit length.
 pub const PREFIX_BYTES: usize = 5;
 /// The header that names the compression of a call's messages.
 pub const ENCODING: &str = "grpc-encoding";
-/// The time within which a message must arrive completely, unless it is [extended](Pace::extend).
+/// The time within which a message must arrive completely, unless it is [extended](ReceiveRate::extend).
 pub const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// tonic buffers a message until the request ends. After a larger message than this, the timeout keeps running.
 const LARGE_MESSAGE_BYTES: usize = 64 << 10;
@@ -85,14 +85,14 @@ pub struct Messages {
     /// The timeout, which starts when the body first has to wait.
     timer: Option<Pin<Box<Sleep>>>,
     /// Set while memory is held for more input.
-    pace: Option<Box<Pace>>,
+    rate: Option<Box<ReceiveRate>>,
 }
 
 impl Messages {
     /// Starts to read a body whose messages may have up to `bytes_max` bytes.
     pub fn new(body: Body, encoding: Encoding, bytes_max: usize, account: &Account) -> Self {
         let account = account.clone();
-        Messages { body, rest: Bytes::new(), encoding, bytes_max, account, is_timed: false, timer: None, pace: None }
+        Messages { body, rest: Bytes::new(), encoding, bytes_max, account, is_timed: false, timer: None, rate: None }
     }
 
     /// Returns the next message, or `None` at the end of the body. Do not call it again after an error or after its
@@ -122,7 +122,7 @@ impl Messages {
             start.slice(..PREFIX_BYTES + length)
         } else {
             drop(start);
-            self.pace = Some(Box::new(Pace::of(&charge)));
+            self.rate = Some(Box::new(ReceiveRate::of(&charge)));
             let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
             framed.put_slice(&prefix);
             self.read(length, &mut framed).await?;
@@ -130,7 +130,7 @@ impl Messages {
         };
         self.is_timed = false;
         self.timer = None;
-        self.pace = None;
+        self.rate = None;
 
         let message = Message { framed, charge };
         let is_compressed = flag != 0;
@@ -148,7 +148,7 @@ impl Messages {
                 let previous = largest.take();
                 let larger = previous.filter(|previous| previous.bytes() > charge.bytes()).unwrap_or(charge);
                 messages.is_timed = larger.bytes() > LARGE_MESSAGE_BYTES;
-                messages.pace = if messages.is_timed { Some(Box::new(Pace::of(&larger))) } else { None };
+                messages.rate = if messages.is_timed { Some(Box::new(ReceiveRate::of(&larger))) } else { None };
                 *largest = Some(larger);
             }
             Ok(Some((Frame::data(framed), (messages, largest))))
@@ -240,15 +240,15 @@ impl Messages {
                 ready!(timer.as_mut().poll(cx));
                 Poll::Ready(Err(RECEIVE_TIMEOUT))
             });
-            let frame = match &mut self.pace {
-                Some(pace) => Box::pin(pace.receive(frame)).await?,
+            let frame = match &mut self.rate {
+                Some(rate) => Box::pin(rate.receive(frame)).await?,
                 None => frame.await,
             };
             let frame = match frame {
                 Ok(frame) => frame,
                 Err(limit) => {
-                    if let Some(pace) = &mut self.pace
-                        && pace.extend()
+                    if let Some(rate) = &mut self.rate
+                        && rate.extend()
                     {
                         self.timer = None;
                         continue;
@@ -262,8 +262,8 @@ impl Messages {
             let Some(frame) = frame else { return Ok(false) };
             // A frame without data has the trailers, which also end the body.
             let Ok(bytes) = frame?.into_data() else { return Ok(false) };
-            if let Some(pace) = &self.pace {
-                pace.count(bytes.len());
+            if let Some(rate) = &self.rate {
+                rate.count(bytes.len());
             }
             self.rest = bytes;
         }

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
-use super::lease::{Holder, Leases};
+use super::lease::{CertificateLeases, Holder};
 use super::metrics::{TlsMetrics, unix_seconds};
 use super::stream::{Proof, Secured};
 use super::{Certified, HANDSHAKE_TIMEOUT, READ_BUFFER_BYTES, expiry, refuse, reload};
@@ -35,7 +35,7 @@ pub struct Tls {
     etcd: OnceLock<Guests>,
     /// Whether the other trusted CAs are those of other organisations, whose admins are only clients here.
     has_own_admins: bool,
-    pub(super) leases: Leases,
+    pub(super) leases: CertificateLeases,
     /// The reason why the current files are not in use.
     pub(super) reload_error: Mutex<Option<String>>,
     /// Whether the replica's own chain was valid at the last check.
@@ -80,7 +80,7 @@ impl Tls {
             peers: port(Port::Peers),
             etcd: OnceLock::new(),
             has_own_admins,
-            leases: Leases::default(),
+            leases: CertificateLeases::default(),
             reload_error: Mutex::default(),
             is_valid: AtomicBool::new(true),
             metrics: metrics.clone(),

@@ -1,7 +1,7 @@
 //! The time for which a connection may rely on the certificate that its other end presented.
 //!
 //! TLS verifies a certificate only in the handshake, but a connection can last for months. Each connection therefore
-//! holds a [`Lease`], whose chain is verified again when a certificate in it expires or the certificate files change.
+//! holds a [`CertificateLease`], whose chain is verified again when a certificate in it expires or the certificate files change.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
@@ -52,16 +52,16 @@ impl Holder {
 
 /// A connection's view of its lease. Clones share the state.
 #[derive(Clone, Debug)]
-pub struct Lease(watch::Receiver<LeaseState>);
+pub struct CertificateLease(watch::Receiver<LeaseState>);
 
-impl Lease {
+impl CertificateLease {
     /// Returns whether the connection may still be used.
     pub fn state(&self) -> LeaseState {
         *self.0.borrow()
     }
 
     /// Returns a future that completes when a lease reaches `state`. Without a lease, it never completes.
-    pub fn reached(lease: Option<&Lease>, state: LeaseState) -> impl Future<Output = ()> + Send + use<> {
+    pub fn reached(lease: Option<&CertificateLease>, state: LeaseState) -> impl Future<Output = ()> + Send + use<> {
         let states = lease.map(|lease| lease.0.clone());
         async move {
             if let Some(mut states) = states
@@ -76,7 +76,7 @@ impl Lease {
 
 /// The leases of all open connections.
 #[derive(Default)]
-pub(super) struct Leases {
+pub(super) struct CertificateLeases {
     entries: Mutex<Vec<Entry>>,
     /// The last client certificate whose renewal was overdue, and when it was in use.
     overdue: Mutex<Option<(CertificateInfo, SystemTime)>>,
@@ -95,9 +95,14 @@ struct Entry {
     closes_at: Option<Instant>,
 }
 
-impl Leases {
+impl CertificateLeases {
     /// Returns the lease for a chain that a handshake has verified with `material`.
-    pub fn grant(&self, holder: Holder, chain: &[CertificateDer<'static>], material: &Arc<Material>) -> Lease {
+    pub fn grant(
+        &self,
+        holder: Holder,
+        chain: &[CertificateDer<'static>],
+        material: &Arc<Material>,
+    ) -> CertificateLease {
         let (state, lease) = watch::channel(LeaseState::Current);
         let infos: Vec<_> = chain.iter().filter_map(|der| CertificateInfo::from_der(der).ok()).collect();
         let expiries = infos.iter().map(|info| info.not_after).collect();
@@ -112,7 +117,7 @@ impl Leases {
             closes_at: None,
         };
         self.entries.lock().unwrap_or_else(PoisonError::into_inner).push(entry);
-        Lease(lease)
+        CertificateLease(lease)
     }
 
     /// Advances all leases. Returns the errors of those that have begun to close. This may verify every chain, so it
@@ -220,14 +225,14 @@ mod tests {
 
     #[test]
     fn lease_closes_after_expiry_and_grace() {
-        let (authority, leases) = (authority(), Leases::default());
+        let (authority, leases) = (authority(), CertificateLeases::default());
         let (material, chain) = (material(&authority), chain(&authority));
         let held = [Holder::Caller(Port::Clients), Holder::Caller(Port::Peers), Holder::Server]
             .map(|holder| leases.grant(holder, &chain, &material));
         let (expiry, start) = (CertificateInfo::from_der(&chain[0]).unwrap().not_after, Instant::now());
         let after = |time: Duration| {
             leases.review(&material, expiry + time, start + time);
-            held.each_ref().map(Lease::state)
+            held.each_ref().map(CertificateLease::state)
         };
         let second = Duration::from_secs(1);
         assert_eq!(after(second / 2), [Current; 3]);
@@ -241,7 +246,7 @@ mod tests {
 
     #[test]
     fn authority_and_client_are_reported_before_and_after_they_expire() {
-        let (authority, leases, start) = (authority(), Leases::default(), SystemTime::now());
+        let (authority, leases, start) = (authority(), CertificateLeases::default(), SystemTime::now());
         let (material, stages) = (material(&authority), [None, Some(false), Some(true)]);
         let _held = leases.grant(Holder::Caller(Port::Clients), &chain(&authority), &material);
         let of_client = |tenths: u32| {
@@ -257,7 +262,7 @@ mod tests {
 
     #[test]
     fn new_files_close_a_lease_only_if_they_drop_its_ca() {
-        let (old, leases) = (authority(), Leases::default());
+        let (old, leases) = (authority(), CertificateLeases::default());
         let lease = leases.grant(Holder::Server, &chain(&old), &material(&old));
         let review = |material| (leases.review(&material, SystemTime::now(), Instant::now()).len(), lease.state());
         assert_eq!(review(material(&old)), (0, Outdated));

@@ -47,7 +47,7 @@ use tonic::transport::{Channel, Endpoint};
 
 pub use certificates::{Tls, TlsStartError};
 pub use certified::Certified;
-pub use lease::{Lease, LeaseState};
+pub use lease::{CertificateLease, LeaseState};
 pub use metrics::TlsMetrics;
 pub use stream::Secured;
 
@@ -86,7 +86,7 @@ pub struct Link {
     /// The key that the server has proved.
     pub key: Option<PublicKey>,
     /// The lease of the server's certificate.
-    pub lease: Option<Lease>,
+    pub lease: Option<CertificateLease>,
 }
 
 impl Transport {

@@ -9,7 +9,7 @@ use lockstep_proof::PublicKey;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::TlsStream;
 
-use super::lease::{Lease, LeaseState};
+use super::lease::{CertificateLease, LeaseState};
 use crate::listen::{Connection, ReadLimit};
 use crate::transport::Certified;
 
@@ -24,7 +24,7 @@ pub enum Secured<S> {
 /// What the other end has proved in a TLS handshake.
 pub enum Proof {
     Key(PublicKey),
-    Certificate(Arc<Certified>, Lease),
+    Certificate(Arc<Certified>, CertificateLease),
     /// It is a guest without a certificate.
     Nothing(Arc<Certified>),
 }
@@ -47,7 +47,7 @@ impl<S> Secured<S> {
     }
 
     /// Returns the lease of the other end's certificate.
-    pub fn lease(&self) -> Option<&Lease> {
+    pub fn lease(&self) -> Option<&CertificateLease> {
         match self {
             Secured::Tls(_, Proof::Certificate(_, lease)) => Some(lease),
             _ => None,

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockstep_replica_net::transport::{Lease, LeaseState, Link};
+use lockstep_replica_net::transport::{CertificateLease, LeaseState, Link};
 use lockstep_types::Slot;
 use lockstep_wire::{limits, v1};
 use tokio::sync::mpsc;
@@ -245,7 +245,7 @@ async fn stream(process: &Arc<Process>, peers: &Peers, address: &str) -> StreamE
     loop {
         // Use the stream until it ends, or until one with the current certificates is ready to replace it.
         let renewed = async {
-            Lease::reached(opened.lease.as_ref(), LeaseState::Outdated).await;
+            CertificateLease::reached(opened.lease.as_ref(), LeaseState::Outdated).await;
             reopen(process, peers, address, peer).await
         };
         let next = tokio::select! {
@@ -289,7 +289,7 @@ struct Opened {
     /// The responses after the peer's Hello, which carry its express messages.
     hellos: Hellos,
     /// Tells when the connection's certificates are outdated.
-    lease: Option<Lease>,
+    lease: Option<CertificateLease>,
 }
 
 impl Opened {

@@ -8,7 +8,7 @@ use lockstep_api::reason::Reason;
 use lockstep_types::{Change, Configuration, FaultModel};
 
 use super::super::*;
-use crate::decide::hold::Block;
+use crate::decide::hold::HoldCause;
 use crate::model::problem::Problem;
 use crate::model::stranded::{Cause, Outage, Stranded, Verdict};
 
@@ -210,7 +210,7 @@ impl Model {
         let quorum = self.ready_voters(&configuration) >= configuration.quorum();
         let mut cluster = cluster_of_pods(&vec![(Ready, N); self.instances.len()]);
         (cluster.size, cluster.budget) = (Some(self.size), Some(self.budget));
-        let cause = Block::Problem(Problem { reason: Reason::CertificateInvalid, message: String::new() });
+        let cause = HoldCause::Problem(Problem { reason: Reason::CertificateInvalid, message: String::new() });
         cluster.hold = self.bad_certificate.then_some(Hold { cause, prevents_restarts: true });
         for (ordinal, instance) in self.instances.iter().enumerate() {
             match instance.disk {

@@ -22,7 +22,7 @@ use super::authority::{Ca, Phase, Rotation, State};
 use super::check::{Holder, is_expiring};
 use super::leaves::{Leaf, leaves};
 use super::store::{Entries, Secrets, entry, ownership};
-use crate::decide::hold::Block;
+use crate::decide::hold::HoldCause;
 use crate::model::object::Ownership;
 use crate::model::problem::{Problem, quoted};
 use crate::model::validate::Service;
@@ -58,7 +58,7 @@ pub struct Plan {
     /// What an administrator must correct.
     pub problems: Vec<Problem>,
     /// Set if the replicas or the admin cannot have their Secret.
-    pub block: Option<Block>,
+    pub hold_cause: Option<HoldCause>,
     /// What the rotation is waiting for.
     pub rotation: Option<String>,
     /// The generation of the CA, unless a rotation is in progress.
@@ -109,7 +109,7 @@ impl Planner<'_> {
             return Ok(self.write_ca(&ca, &ca.state, "created a CA"));
         };
         match (ownership(self.service, secret), Ca::read(secret)) {
-            (Ownership::Former, _) => Ok(Plan { block: Some(Block::Former(name.clone())), ..Plan::default() }),
+            (Ownership::Former, _) => Ok(Plan { hold_cause: Some(HoldCause::Former(name.clone())), ..Plan::default() }),
             (Ownership::Foreign, _) => only_problem(taken(name, Self::OTHER_NAME)),
             (_, Err(cause)) => only_problem(invalid(format!(
                 "Secret {name} holds no usable CA, so no certificate is renewed: {}; restore it, or delete it to get a \
@@ -241,13 +241,13 @@ impl Planner<'_> {
             let secret = self.secrets.get(name);
             let is_essential = [&settings.replica_secret, &settings.admin_secret].contains(&name);
             match secret.map(|secret| ownership(self.service, secret)) {
-                Some(Ownership::Former) if is_essential => plan.block = Some(Block::Former(name.clone())),
+                Some(Ownership::Former) if is_essential => plan.hold_cause = Some(HoldCause::Former(name.clone())),
                 Some(Ownership::Former) => {
                     let message = format!("waiting until the former Secret {name} is gone");
                     plan.problems.push(Problem { reason: Reason::WaitingForDeletion, message });
                 }
                 Some(Ownership::Foreign) if is_essential => {
-                    plan.block = Some(Block::Problem(taken(name, Self::OTHER_NAME)));
+                    plan.hold_cause = Some(HoldCause::Problem(taken(name, Self::OTHER_NAME)));
                 }
                 Some(Ownership::Foreign) => plan.problems.push(taken(name, "choose another secretName")),
                 owner @ (Some(Ownership::Ours | Ownership::Orphan) | None) => {

@@ -241,7 +241,7 @@ fn secret_of_someone_else_is_reported_and_never_written() {
         world.now += 61 * DAY;
         assert!(!world.settle().contains(&name.to_owned()), "{name}");
         let plan = world.plan();
-        let reported = format!("{:?} {:?}", plan.block, plan.problems);
+        let reported = format!("{:?} {:?}", plan.hold_cause, plan.problems);
         assert!(reported.contains(&format!("Secret {name} exists and does not belong")), "{reported}");
     }
 }

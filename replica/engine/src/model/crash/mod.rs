@@ -92,7 +92,7 @@ impl Crash {
     /// Dispatches requests and then proposes, so that they make it into this poll's block.
     pub fn poll(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
         self.requests.observe_level(cx.execution.summary().level);
-        if let Some(read) = self.requests.poll(now, &self.consensus, cx.outbox) {
+        if let Some(read) = self.requests.poll(now, &self.consensus, cx.out) {
             self.step(now, Input::Read(read), cx);
         }
         self.propose(now, cx);
@@ -130,23 +130,23 @@ impl Crash {
             PeerMessage::Consensus(message) => {
                 let stepped = self.step(now, Input::Receive { from, epoch, message }, cx);
                 if let Some(reject) = stepped.rejected {
-                    cx.outbox.report_rejected(from, reject);
+                    cx.out.report_rejected(from, reject);
                 }
             }
             // Consensus checks the senders of its own messages. All other messages must come from a member too.
             _ if !self.consensus.accepts(from, epoch) => {}
 
             PeerMessage::Forward { id, command } => {
-                self.requests.on_forward(from, id, command, &self.consensus, cx.outbox)
+                self.requests.on_forward(from, id, command, &self.consensus, cx.out)
             }
-            PeerMessage::ForwardReply { id, result } => self.requests.on_forward_reply(from, id, result, cx.outbox),
+            PeerMessage::ForwardReply { id, result } => self.requests.on_forward_reply(from, id, result, cx.out),
             PeerMessage::ReadIndex { id } => {
                 if let Some(read) = self.requests.on_read_index(from, id) {
                     self.step(now, Input::Read(read), cx);
                 }
             }
             PeerMessage::ReadIndexReply { id, height } => {
-                self.requests.on_read_index_reply(now, from, id, height, &self.consensus, cx.outbox);
+                self.requests.on_read_index_reply(now, from, id, height, &self.consensus, cx.out);
             }
 
             PeerMessage::PeerRecords(records) => {
@@ -199,10 +199,10 @@ impl Crash {
     /// Runs the due work of the copy check, the lost blocks and the rollback detector.
     pub fn poll_rollback(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
         self.poll_copy_check(now, cx);
-        self.lost_blocks.poll(now, self.rollback.doubt(), cx.outbox);
+        self.lost_blocks.poll(now, self.rollback.doubt(), cx.out);
         let Some(gossip) = self.rollback.poll(now, cx.log.durable_watermark(), &self.consensus) else { return };
         for to in gossip.recipients {
-            cx.outbox.send(to, PeerMessage::PeerRecords(gossip.records.clone()));
+            cx.out.send(to, PeerMessage::PeerRecords(gossip.records.clone()));
         }
     }
 

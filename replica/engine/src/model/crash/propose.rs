@@ -8,7 +8,7 @@ use lockstep_types::{Command, FeatureLevel, ImportState, planted};
 use lockstep_wal::Disk;
 
 use super::Crash;
-use crate::clock::Reading;
+use crate::clock::ClockReading;
 use crate::consensus::ConsensusView;
 use crate::model::Context;
 use crate::output::NEVER;
@@ -46,13 +46,13 @@ impl Crash {
             let plan = self.plan(now, cx);
             if let Admission::Refuse(refusals) = plan.admission {
                 let machine = &*cx.snapshots.spec().machine;
-                self.requests.screen_queued(|command| screen(command, machine, refusals), cx.outbox);
+                self.requests.screen_queued(|command| screen(command, machine, refusals), cx.out);
             }
             let level = self.next_level(&plan, cx);
             if level < FeatureLevel::CLOCKS && self.requests.has_queued(FeatureLevel::CLOCKS) {
                 // The key of a message from another service would expire at this level. Its sender tries again.
                 let screen = |command: &Bytes| if has_lane(command) { Screened::Decline } else { Screened::Admit };
-                self.requests.screen_queued(screen, cx.outbox);
+                self.requests.screen_queued(screen, cx.out);
             }
 
             let takes_queued = plan.admission != Admission::Hold && self.requests.has_queued_commands();
@@ -65,7 +65,7 @@ impl Crash {
             let keeps_callers = level >= FeatureLevel::CLOCKS || !cx.snapshots.spec().machine.runs_code();
             let (body, proposal) = self.requests.next_proposal(own, takes_queued, keeps_callers);
             let body_bytes = body.len();
-            let Reading { time: wall, is_confirmed, .. } = cx.clock.read(now);
+            let ClockReading { time: wall, is_confirmed, .. } = cx.clock.read(now);
             let stepped = self.step(now, Input::Propose { body, wall, is_confirmed }, cx);
             let block = stepped.proposed.expect("consensus can propose");
 
@@ -78,14 +78,14 @@ impl Crash {
                 *announced = (*announced).max(committed);
             }
             cx.space.on_proposed(now, block.height, body_bytes, &plan);
-            self.requests.on_proposed(proposal, block, cx.outbox);
+            self.requests.on_proposed(proposal, block, cx.out);
         }
     }
 
     /// Returns whether a queued command, a timer or the space component may need a block.
     #[inline]
     fn wants_block(&self, now: Moment, cx: &Context<'_, impl Disk>) -> bool {
-        self.requests.has_queued_commands() || self.is_tick_due(now, cx) || cx.space.has_news()
+        self.requests.has_queued_commands() || self.is_tick_due(now, cx) || cx.space.has_events()
     }
 
     /// Proposes a block that asks for a snapshot, and leaves the queued commands waiting. A halted leader could not
@@ -93,7 +93,7 @@ impl Crash {
     pub fn propose_only_snapshot(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
         if self.consensus.can_propose() {
             let body = encode_body(&[Command::Snapshot.encode()]);
-            let Reading { time: wall, is_confirmed, .. } = cx.clock.read(now);
+            let ClockReading { time: wall, is_confirmed, .. } = cx.clock.read(now);
             self.step(now, Input::Propose { body, wall, is_confirmed }, cx);
         }
     }

@@ -57,7 +57,7 @@ impl Crash {
         // Until the log has all that the check has brought, a restart must repeat it.
         if self.origin_due.is_some_and(|record| record <= cx.log.durable()) {
             self.origin_due = None;
-            cx.outbox.start_job(Job::RecordOrigin);
+            cx.out.start_job(Job::RecordOrigin);
         }
     }
 

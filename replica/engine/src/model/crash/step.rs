@@ -57,10 +57,10 @@ impl Crash {
         // again from a lower height after a rebuild, so `poll_execution` reads the current pointer instead.
         let Effects { send, persist, send_after, serve, install, proposed, committed: _, reads, rejected } =
             self.consensus.step(now, input);
-        cx.outbox.set_epoch(self.consensus.config().epoch());
+        cx.out.set_epoch(self.consensus.config().epoch());
 
         for envelope in send {
-            cx.outbox.send_envelope(envelope);
+            cx.out.send_envelope(envelope);
         }
         if !is_repair {
             self.check_replaced(now, old_head, &persist, cx.log);
@@ -70,7 +70,7 @@ impl Crash {
         }
         for (seq, envelope) in send_after {
             if seq <= cx.log.durable() || planted!("ack-before-sync") {
-                cx.outbox.send_envelope(envelope);
+                cx.out.send_envelope(envelope);
             } else {
                 self.held.push(seq, envelope);
             }
@@ -80,7 +80,7 @@ impl Crash {
             cx.snapshots.fetch_offered(from, snapshot, &self.consensus);
         }
         for (id, outcome) in reads {
-            self.requests.on_read_decided(id, outcome, cx.outbox);
+            self.requests.on_read_decided(id, outcome, cx.out);
         }
         Stepped { proposed, rejected }
     }
@@ -91,7 +91,7 @@ impl Crash {
         while let Some(envelope) = released.next() {
             let is_redundant = released.as_slice().iter().any(|later| supersedes(later, &envelope));
             if !is_redundant {
-                cx.outbox.send_envelope(envelope);
+                cx.out.send_envelope(envelope);
             }
         }
     }

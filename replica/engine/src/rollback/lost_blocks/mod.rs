@@ -28,7 +28,7 @@ use super::{PeerRecords, Rank, Watermark};
 use crate::consensus::ConsensusView;
 use crate::jobs::Job;
 use crate::log::Log;
-use crate::output::Outbox;
+use crate::output::OutputBuffer;
 use file::LostBlocksFile;
 
 /// The most bytes of blocks that are kept from one replacement. They pass through the memory.
@@ -210,7 +210,7 @@ impl LostBlocks {
     }
 
     /// Keeps replaced blocks if a rollback has become known since, and starts the job that is due.
-    pub fn poll(&mut self, now: Moment, doubt: Option<Doubt>, out: &mut Outbox) {
+    pub fn poll(&mut self, now: Moment, doubt: Option<Doubt>, out: &mut OutputBuffer) {
         if let Some((blocks, until)) = self.replaced.take() {
             if doubt.is_some() && blocks.iter().any(|block| self.may_be_acknowledged(block.reference(), doubt)) {
                 self.keep(blocks);

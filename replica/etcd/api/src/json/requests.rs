@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes};
 use futures::{StreamExt, stream};
 use http_body_util::{BodyDataStream, BodyExt};
 use lockstep_etcd::Error;
-use lockstep_replica_net::budget::{Account, Charge, Pace, Pool};
+use lockstep_replica_net::budget::{Account, Charge, Pool, ReceiveRate};
 use lockstep_replica_net::messages::RECEIVE_TIMEOUT;
 use lockstep_replica_net::threads::blocking;
 use lockstep_replica_port::etcd::MESSAGE_BYTES_MAX;
@@ -129,9 +129,9 @@ impl Requests {
         let declared = std::mem::take(&mut self.declared_bytes);
         let expected = 2 * self.rest.len().max(declared.min(MESSAGE_BYTES_MAX as u64) as usize);
         let mut charge = self.account.wait(Pool::Messages, expected).await?;
-        let (mut json, mut scanner, mut pace) = (Vec::new(), Scanner::default(), Pace::of(&charge));
+        let (mut json, mut scanner, mut rate) = (Vec::new(), Scanner::default(), ReceiveRate::of(&charge));
         loop {
-            if !pace.receive(std::pin::pin!(self.has_more())).await?? {
+            if !rate.receive(std::pin::pin!(self.has_more())).await?? {
                 return Err(malformed("the body ends in the middle of a JSON object"));
             }
             let end = self.rest.iter().position(|byte| scanner.ends_with(*byte));
@@ -140,7 +140,7 @@ impl Requests {
                 return Err(Error::RequestTooLarge.into());
             }
             json.extend_from_slice(&part);
-            pace.count(2 * part.len());
+            rate.count(2 * part.len());
             charge.grow(json.capacity()).await?;
             if end.is_some() {
                 break;

@@ -14,7 +14,7 @@ const PARTS: usize = 16;
 const TIMEOUTS_MAX: usize = 4;
 
 /// The progress of a connection while one of its messages arrives.
-pub struct Pace {
+pub struct ReceiveRate {
     account: Account,
     /// The bytes that must arrive between two checks.
     bytes_min: usize,
@@ -28,13 +28,13 @@ pub struct Pace {
     arrived_at_timeout: usize,
 }
 
-impl Pace {
+impl ReceiveRate {
     /// Starts to follow the message that has this charge.
     pub fn of(message: &Charge) -> Self {
         let account = message.account.clone();
         let check_at = Instant::now() + STALL_TIMEOUT;
         let arrived = account.0.arrivals.load(Relaxed);
-        Pace {
+        ReceiveRate {
             account,
             bytes_min: (message.bytes() / PARTS).max(1),
             check_at,
@@ -73,7 +73,7 @@ impl Pace {
             let arrived = self.account.0.arrivals.load(Relaxed);
             let progress = arrived.wrapping_sub(self.arrived_at_check);
             self.arrived_at_check = arrived;
-            if progress < self.bytes_min && self.account.is_in_the_way_of(Pool::Messages) {
+            if progress < self.bytes_min && self.account.holds_scarce_memory_of(Pool::Messages) {
                 return Err(Exhausted);
             }
         }
