@@ -278,7 +278,7 @@ pub(crate) fn outcome_of(ticket: Ticket, reply: Reply, waited: Duration) -> Resu
             return Err(ClientError::Rejected { reason: "it was cancelled by a resolve".to_owned() });
         }
         Outcome::Rejected { reason: Rejection::Failed { failure } } => {
-            return Err(ClientError::Rejected { reason: failure.to_string() });
+            return Err(ClientError::from_failure(&failure));
         }
         Outcome::Rejected { reason: Rejection::Invalid { reason } } => return Err(ClientError::Rejected { reason }),
         Outcome::Unknown { reason } => reason,

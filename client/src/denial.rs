@@ -1,4 +1,7 @@
 //! Requests that the client's certificate does not permit.
+//!
+//! The released [`ClientError::Rejected`] holds only a text. This module therefore both writes that text from a
+//! [`Failure`] and recognises it, by the [description](FailureCode::description) with which the failure's text starts.
 
 use lockstep_tls::{Identity, Principal, Role};
 use lockstep_types::{Failure, FailureCode};
@@ -7,6 +10,11 @@ use tonic::Status;
 use crate::ClientError;
 
 impl ClientError {
+    /// Returns the error for a request that has failed.
+    pub(crate) fn from_failure(failure: &Failure) -> Self {
+        ClientError::Rejected { reason: failure.to_string() }
+    }
+
     /// Returns true if the error is a [`Rejected`](Self::Rejected) because the client's certificate does not permit the
     /// request.
     pub fn is_permission_denied(&self) -> bool {
@@ -25,7 +33,9 @@ fn failure(cause: &str) -> Failure {
 
 /// Converts the status `PERMISSION_DENIED` to the failure that a stream reports for the same request.
 pub(crate) fn from_status(status: &Status) -> Failure {
-    failure(cause(status.message()).unwrap_or(status.message()))
+    // The message may be the text of a failure already, whose description must not appear twice.
+    let detail = cause(status.message()).unwrap_or(status.message());
+    failure(detail)
 }
 
 /// Rejects a certificate for which every replica would refuse the whole stream. The client cannot take a replica's word
@@ -38,5 +48,5 @@ pub(crate) fn check_certificate(identity: &Identity, is_signed: bool) -> Result<
         Principal::Client(_) => "a Byzantine service needs a certificate with the role write and no prefixes",
         _ => "a replica's certificate allows only status and health calls; use a client certificate",
     };
-    Err(ClientError::Rejected { reason: failure(cause).to_string() })
+    Err(ClientError::from_failure(&failure(cause)))
 }

@@ -25,16 +25,36 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a connection waits for the certificate files, before it uses the ones that it has.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The start of the message of every [`Denied`].
-pub(crate) const DENIED: &str = "TLS handshake failed: ";
+const DENIED: &str = "TLS handshake failed: ";
 /// The cause if a replica answers a handshake in plaintext.
-pub(crate) const NO_TLS: &str = "the replica does not speak TLS";
+const NO_TLS: &str = "the replica does not speak TLS";
 /// The bytes with which a client starts HTTP/2.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// A failure that a retry does not cure until certificates or settings change.
+///
+/// Code that has the error recognises it by this type. The released `AdminError::Unreachable` keeps only its message,
+/// so the functions that recognise the message are here, with the format that writes it.
 #[derive(Debug, Error)]
 #[error("{DENIED}{0}")]
-struct Denied(String);
+pub(crate) struct Denied(String);
+
+impl Denied {
+    /// Returns true if `message` is that of a `Denied`.
+    pub(crate) fn is_message(message: &str) -> bool {
+        message.starts_with(DENIED)
+    }
+
+    /// Returns the error for a replica that answers a handshake in plaintext.
+    fn no_tls() -> Self {
+        Denied(NO_TLS.to_owned())
+    }
+
+    /// Returns true if `message` is that of [`Self::no_tls`].
+    pub(crate) fn is_no_tls_message(message: &str) -> bool {
+        message.strip_prefix(DENIED) == Some(NO_TLS)
+    }
+}
 
 /// Connects to `uri` with the newest certificates.
 pub(crate) async fn connect(certificates: Certificates, uri: Uri) -> Result<TokioIo<Stream>, BoxError> {
@@ -81,7 +101,7 @@ async fn handshake(certificates: &Certificates, socket: TcpStream) -> io::Result
 fn classify(error: io::Error) -> BoxError {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     match (cause, explain(&error)) {
-        (Some(rustls::Error::InvalidMessage(_)), _) => Denied(NO_TLS.to_owned()).into(),
+        (Some(rustls::Error::InvalidMessage(_)), _) => Denied::no_tls().into(),
         (_, Some(explanation)) => Denied(explanation).into(),
         _ if error.kind() == io::ErrorKind::UnexpectedEof => "the connection closed during the TLS handshake".into(),
         _ => error.into(),

@@ -15,6 +15,9 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval of HTTP/2 keep-alive pings, and their timeout.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
+/// The metadata entry of a refusal whose request has reached no log.
+pub(crate) const NEVER_PROPOSED: &str = "lockstep-never-proposed";
+
 /// Returns a channel to `address`, which connects on the first call and reconnects after a failure.
 pub(crate) fn channel(address: &str, tls: Option<&Certificates>) -> Result<Channel, String> {
     let endpoint = endpoint(address)?;
@@ -85,19 +88,33 @@ pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     text
 }
 
-/// Returns the innermost cause, which is the useful part of a connection error.
-pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut error = error;
+/// Returns the last error in the chain of sources.
+pub(crate) fn innermost<'a>(mut error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
     while let Some(source) = error.source() {
         error = source;
     }
-    let text = error.to_string();
-    // HTTP/2 reports this when the server speaks another protocol, such as HTTP/1.
+    error
+}
+
+/// Describes the innermost cause, which is the useful part of a connection error.
+pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    let text = innermost(error).to_string();
+    // The HTTP/2 library reports this when the server speaks another protocol, such as HTTP/1. The match affects only
+    // the wording.
     if text.starts_with("connection error detected: ") { format!("{} ({text})", wrong_port_message()) } else { text }
 }
 
 /// Returns true if a replica refused a call with this status because it was made in plaintext.
-pub(crate) fn requires_tls(code: Code, message: &str) -> bool {
+///
+/// A missing or wrong admin token has the same code, but its status lacks the metadata entry. Every release with TLS
+/// sends that entry.
+pub(crate) fn requires_tls(status: &Status) -> bool {
+    status.code() == Code::Unauthenticated && status.metadata().contains_key(NEVER_PROPOSED)
+}
+
+/// Like [`requires_tls`], for the released `AdminError::Refused`, which cannot keep the metadata. The message is the
+/// replica's, and the replica may run an older release.
+pub(crate) fn message_requires_tls(code: Code, message: &str) -> bool {
     code == Code::Unauthenticated && message.contains("TLS")
 }
 

@@ -6,7 +6,7 @@ use lockstep_session::Ticket;
 use lockstep_types::RequestId;
 use thiserror::Error;
 
-use crate::dial::{DENIED, NO_TLS};
+use crate::dial::Denied;
 use crate::endpoint;
 
 /// The reason why a call returned no reply. [`is_certain`](Self::is_certain) says whether it is safe to call again.
@@ -148,14 +148,14 @@ impl AdminError {
     /// Returns true if the client used TLS and the replica answered in plaintext, because it has no certificates or its
     /// release has no TLS. That answer is not authenticated, so anyone on the network path can produce it.
     pub fn replica_lacks_tls(&self) -> bool {
-        matches!(self, AdminError::Unreachable { reason, .. } if reason.strip_prefix(DENIED) == Some(NO_TLS))
+        matches!(self, AdminError::Unreachable { reason, .. } if Denied::is_no_tls_message(reason))
     }
 
     /// Returns true if one end rejected the other's certificate, or only one end uses TLS. The call had no effect.
     pub fn is_tls_failure(&self) -> bool {
         match self {
-            AdminError::Unreachable { reason, .. } => reason.starts_with(DENIED),
-            AdminError::Refused { code, message, .. } => endpoint::requires_tls(*code, message),
+            AdminError::Unreachable { reason, .. } => Denied::is_message(reason),
+            AdminError::Refused { code, message, .. } => endpoint::message_requires_tls(*code, message),
             AdminError::Other { .. } => false,
         }
     }

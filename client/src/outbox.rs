@@ -8,12 +8,12 @@ use lockstep_types::attempt::{Reply, Report};
 use lockstep_types::codec::Reader;
 pub use lockstep_types::control::{BATCH_MAX, Cursor, Page};
 use lockstep_types::control::{Control, Inquiry};
-use lockstep_types::council::NOT_APPROVED;
 use lockstep_types::inspect::Repair;
 pub use lockstep_types::outbox::*;
 use lockstep_types::{Caller, CallerRole};
 
 use crate::machine::control;
+use crate::signed::is_unapproved;
 use crate::{Client, ClientError, MachineError};
 
 /// The calls of delivery workers and admins, obtained from [`Machine::outbox`](crate::Machine::outbox).
@@ -88,7 +88,7 @@ impl Outbox {
         // Replicas cannot make a secret, and a machine can send as soon as it has a destination.
         match self.change(Control::SetSalt(rand::random())).await {
             // A council approves both together, so it must hear of the declaration.
-            Err(MachineError::Failed(failure)) if failure.detail.starts_with(NOT_APPROVED.as_bytes()) => {}
+            Err(MachineError::Failed(failure)) if is_unapproved(&failure) => {}
             Err(_) if self.client.draft().is_some() => {}
             result => drop(result?),
         }

@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::deadline::{Reading, ReplicaClock};
-use crate::dial::DENIED;
+use crate::dial::Denied;
 use crate::endpoint;
 
 /// The timeout of a `Locate` call.
@@ -54,9 +54,20 @@ pub(crate) struct Cause {
     pub(crate) is_denial: bool,
 }
 
-impl From<String> for Cause {
-    fn from(reason: String) -> Self {
-        Cause { is_denial: reason.starts_with(DENIED), reason }
+impl Cause {
+    /// Returns a cause that is not a denial.
+    fn other(reason: String) -> Self {
+        Cause { reason, is_denial: false }
+    }
+
+    /// Returns the cause of a failure to connect.
+    fn of_transport(error: &(dyn std::error::Error + 'static)) -> Self {
+        Cause { reason: endpoint::root_cause(error), is_denial: endpoint::innermost(error).is::<Denied>() }
+    }
+
+    /// Returns the cause of a failed call. A channel reconnects by itself, so a call can also fail in a handshake.
+    fn of_status(status: &Status) -> Self {
+        Cause { reason: describe_status(status), is_denial: endpoint::innermost(status).is::<Denied>() }
     }
 }
 
@@ -164,7 +175,7 @@ pub(crate) fn start(
 ) -> AbortHandle {
     let task = tokio::spawn(async move {
         let result = run(target, address, tls.as_ref(), service, is_signed, &events).await;
-        let cause = result.err().unwrap_or_else(|| "the replica closed the connection".to_owned().into());
+        let cause = result.err().unwrap_or_else(|| Cause::other("the replica closed the connection".to_owned()));
         let _ = events.send(Event::Down { target, cause });
     });
     task.abort_handle()
@@ -178,23 +189,23 @@ async fn run(
     is_signed: bool,
     events: &mpsc::UnboundedSender<Event>,
 ) -> Result<(), Cause> {
-    let endpoint = endpoint::endpoint(&address.to_string())?;
+    let endpoint = endpoint::endpoint(&address.to_string()).map_err(Cause::other)?;
     // The transport's own timeout covers only the TCP connection, not the HTTP/2 handshake.
     let channel = match tokio::time::timeout(endpoint::setup_timeout(tls), endpoint::connect(endpoint, tls)).await {
         Ok(Ok(channel)) => channel,
-        Ok(Err(error)) => return Err(endpoint::root_cause(&error).into()),
-        Err(_) => return Err("connection timed out".to_owned().into()),
+        Ok(Err(error)) => return Err(Cause::of_transport(&error)),
+        Err(_) => return Err(Cause::other("connection timed out".to_owned())),
     };
     let mut client = ClientClient::new(channel.clone())
         .max_decoding_message_size(limits::FRAME_BYTES_MAX)
         .max_encoding_message_size(limits::FRAME_BYTES_MAX);
     let located = locate(&mut client).await?;
     if let Some(mismatch) = located.mismatch(service) {
-        return Err(mismatch.into());
+        return Err(Cause::other(mismatch));
     }
-    let polls = endpoint::channel(&address.to_string(), tls)?;
+    let polls = endpoint::channel(&address.to_string(), tls).map_err(Cause::other)?;
     if is_signed {
-        return Ok(signed::exchange(target, channel, polls, located, events).await?);
+        return signed::exchange(target, channel, polls, located, events).await;
     }
 
     let (frames, outbound) = mpsc::unbounded_channel();
@@ -203,8 +214,8 @@ async fn run(
     let mut request = Request::new(UnboundedReceiverStream::new(outbound));
     request.metadata_mut().insert(limits::ACCEPT_FAILURES, MetadataValue::from_static("true"));
     let response = client.exchange(request).await;
-    let mut inbound = response.map_err(|status| describe_status(&status))?.into_inner();
-    while let Some(frame) = inbound.message().await.map_err(|status| describe_status(&status))? {
+    let mut inbound = response.map_err(|status| Cause::of_status(&status))?.into_inner();
+    while let Some(frame) = inbound.message().await.map_err(|status| Cause::of_status(&status))? {
         let _ = events.send(Event::Answers { target, responses: frame.responses });
     }
     Ok(())
@@ -213,14 +224,16 @@ async fn run(
 async fn locate(client: &mut ClientClient<Channel>) -> Result<Located, Cause> {
     let response = match tokio::time::timeout(LOCATE_TIMEOUT, client.locate(v1::LocateRequest {})).await {
         Ok(Ok(response)) => response,
-        Ok(Err(status)) if endpoint::is_wrong_port(&status) => return Err(endpoint::wrong_port_message().into()),
-        Ok(Err(status)) if endpoint::requires_tls(status.code(), status.message()) => {
+        Ok(Err(status)) if endpoint::is_wrong_port(&status) => {
+            return Err(Cause::other(endpoint::wrong_port_message()));
+        }
+        Ok(Err(status)) if endpoint::requires_tls(&status) => {
             return Err(Cause { reason: status.message().to_owned(), is_denial: true });
         }
-        Ok(Err(status)) => return Err(describe_status(&status).into()),
-        Err(_) => return Err(format!("no answer within {LOCATE_TIMEOUT:?}").into()),
+        Ok(Err(status)) => return Err(Cause::of_status(&status)),
+        Err(_) => return Err(Cause::other(format!("no answer within {LOCATE_TIMEOUT:?}"))),
     };
-    located(response).map_err(|error| format!("invalid response: {error}").into())
+    located(response).map_err(|error| Cause::other(format!("invalid response: {error}")))
 }
 
 fn located(response: tonic::Response<v1::LocateResponse>) -> Result<Located, WireError> {

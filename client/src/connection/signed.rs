@@ -17,7 +17,7 @@ use tonic::Request;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
-use super::{Event, Link, Located, Outbound, describe_status};
+use super::{Cause, Event, Link, Located, Outbound};
 
 /// The number of frames that may wait for a replica to read them.
 const QUEUED_FRAMES_MAX: usize = 1024;
@@ -63,7 +63,7 @@ pub(super) async fn exchange(
     polls: Channel,
     located: Located,
     events: &mpsc::UnboundedSender<Event>,
-) -> Result<(), String> {
+) -> Result<(), Cause> {
     let mut client = ByzantineClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let (frames, outbound) = mpsc::channel(QUEUED_FRAMES_MAX);
     let link = Link::new(Outbound::Signed(frames), channel, polls, &located);
@@ -73,9 +73,9 @@ pub(super) async fn exchange(
         request.metadata_mut().insert(option, MetadataValue::from_static("true"));
     }
     let response = client.submit(request).await;
-    let mut inbound = response.map_err(|status| describe_status(&status))?.into_inner();
+    let mut inbound = response.map_err(|status| Cause::of_status(&status))?.into_inner();
     let permits = Arc::new(Semaphore::new(QUEUED_RESPONSES_MAX));
-    while let Some(message) = inbound.message().await.map_err(|status| describe_status(&status))? {
+    while let Some(message) = inbound.message().await.map_err(|status| Cause::of_status(&status))? {
         let number = FrameNumber(message.id);
         if !message.recalled.is_empty() {
             let permit = Arc::clone(&permits).acquire_owned().await.ok();

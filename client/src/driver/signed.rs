@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockstep_session::signed::{Obstacle, Response, SignedAction, SignedSession};
+use lockstep_session::signed::{Hint, Obstacle, Response, SignedAction, SignedSession};
 use lockstep_session::{Input, Micros, Target};
 use lockstep_wire::{convert, v1};
 use tracing::warn;
@@ -19,10 +19,11 @@ impl Driver {
 
     pub(super) fn on_response(&mut self, target: Target, response: Response, status: Option<&str>) {
         self.active = true;
-        match status {
-            Some(status) => self.pool.record_status(target, status),
-            None if matches!(response, Response::Epochs(..) | Response::Announced(_) | Response::Recalled(..)) => {}
-            None => self.pool.answered_signed(target),
+        match (&response, status) {
+            (Response::Hint(_, Hint::Unauthorized), _) => self.pool.record_key_refused(target),
+            (_, Some(status)) => self.pool.record_status(target, status),
+            (Response::Epochs(..) | Response::Announced(_) | Response::Recalled(..), None) => {}
+            (_, None) => self.pool.answered_signed(target),
         }
         self.with_signed(|session, now| session.receive(now, target, response));
     }

@@ -16,6 +16,7 @@ use tonic::{Code, Response, Status};
 use super::{MachineError, Retry};
 use crate::client::{check_size, outcome_of};
 use crate::connection::describe_status;
+use crate::endpoint::NEVER_PROPOSED;
 use crate::rotation::{Replica, Rotation};
 use crate::{Client, ClientError, denial};
 
@@ -23,8 +24,6 @@ use crate::{Client, ClientError, denial};
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The age at which an attempt at the leader starts to watch for a new leader.
 const LATE: Duration = Duration::from_millis(250);
-/// The metadata entry of a refusal whose request has reached no log.
-const NEVER_PROPOSED: &str = "lockstep-never-proposed";
 
 /// Sets `is_replayed` for each attempt that gets a result.
 pub(super) async fn call(

@@ -7,7 +7,7 @@
 mod signed;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tracing::debug;
 
+use crate::connection::signed::UNAUTHORIZED;
 use crate::connection::{self, Cause, Event, Link, Located};
 use crate::rotation::{Replica, Replicas};
 use crate::routes::NO_ROUTE;
@@ -54,7 +55,27 @@ struct Peer {
     /// The number of consecutive TLS failures.
     denials: u32,
     /// The last refusal or error, for error messages.
-    last_status: String,
+    last_status: PeerStatus,
+}
+
+/// A peer's last refusal or error.
+#[derive(Debug)]
+enum PeerStatus {
+    /// The peer is connected, and its last response, if any, was not a refusal.
+    Connected,
+    /// The peer has refused the client's key.
+    KeyRefused,
+    Other(String),
+}
+
+impl fmt::Display for PeerStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            PeerStatus::Connected => CONNECTED,
+            PeerStatus::KeyRefused => UNAUTHORIZED,
+            PeerStatus::Other(text) => text,
+        })
+    }
 }
 
 #[derive(Debug)]
@@ -210,13 +231,13 @@ impl Pool {
         let task = task.clone();
         if let Some(mismatch) = located.mismatch(self.service) {
             task.abort();
-            peer.last_status = mismatch;
+            peer.last_status = PeerStatus::Other(mismatch);
             peer.state = State::Down { retry_at: now + RECONNECT_MAX };
             return false;
         }
         debug!(address = %peer.address, "connected");
         (peer.failures, peer.denials) = (0, 0);
-        peer.last_status = CONNECTED.to_owned();
+        peer.last_status = PeerStatus::Connected;
         peer.state = State::Up { link, task, outbox: Vec::new() };
         true
     }
@@ -255,7 +276,7 @@ impl Pool {
         let delay = RECONNECT_MIN.saturating_mul(1 << peer.failures.min(16)).min(max_delay);
         peer.failures += 1;
         peer.denials = if is_denial { peer.denials.saturating_add(1) } else { 0 };
-        peer.last_status = reason;
+        peer.last_status = PeerStatus::Other(reason);
         let state = std::mem::replace(&mut peer.state, State::Down { retry_at: now + delay });
         for name in self.names.values_mut().filter(|name| name.error.is_none()) {
             name.lookup_at = name.lookup_at.min(now + LOOKUP_MISSING);
@@ -269,16 +290,19 @@ impl Pool {
 
     /// Records a peer's refusal or error, for error messages.
     pub(crate) fn record_status(&mut self, target: Target, status: &str) {
-        if let Some(peer) = self.peers.get_mut(&target)
-            && peer.last_status != status
-        {
-            status.clone_into(&mut peer.last_status);
+        let Some(peer) = self.peers.get_mut(&target) else { return };
+        match &mut peer.last_status {
+            // Reuse the allocation, because an overloaded replica refuses many requests in a row.
+            PeerStatus::Other(text) => status.clone_into(text),
+            last_status => *last_status = PeerStatus::Other(status.to_owned()),
         }
     }
 
     /// Records a successful response.
     pub(crate) fn answered(&mut self, target: Target) {
-        self.record_status(target, CONNECTED);
+        if let Some(peer) = self.peers.get_mut(&target) {
+            peer.last_status = PeerStatus::Connected;
+        }
     }
 
     /// Records the result of a name lookup.
@@ -307,7 +331,8 @@ impl Pool {
     }
 
     fn add_peer(&mut self, address: SocketAddr, is_extra: bool, now: Instant) {
-        let (state, last_status) = (State::Down { retry_at: now }, "not tried yet".to_owned());
+        let state = State::Down { retry_at: now };
+        let last_status = PeerStatus::Other("not tried yet".to_owned());
         let peer = Peer { address, is_extra, state, failures: 0, denials: 0, last_status };
         self.peers.insert(Target(self.next_target), peer);
         self.next_target += 1;

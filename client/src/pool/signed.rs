@@ -9,8 +9,7 @@ use lockstep_types::Epoch;
 use lockstep_types::limits::BYZANTINE_VOTERS_MAX;
 use lockstep_wire::v1;
 
-use super::{CONNECTED, Name, Peer, Pool, State};
-use crate::connection::signed::UNAUTHORIZED;
+use super::{Name, Peer, PeerStatus, Pool, State};
 use crate::connection::{Link, Located};
 
 /// The number of addresses that are used of a reported name: one for each IP version.
@@ -98,8 +97,17 @@ impl Pool {
     /// Records a response that is not a refusal. Earlier refusals of the key are then outdated, whoever sent them.
     pub(crate) fn answered_signed(&mut self, target: Target) {
         self.answered(target);
-        for peer in self.peers.values_mut().filter(|peer| peer.last_status == UNAUTHORIZED) {
-            CONNECTED.clone_into(&mut peer.last_status);
+        for peer in self.peers.values_mut() {
+            if matches!(peer.last_status, PeerStatus::KeyRefused) {
+                peer.last_status = PeerStatus::Connected;
+            }
+        }
+    }
+
+    /// Records that a peer has refused the client's key, for error messages.
+    pub(crate) fn record_key_refused(&mut self, target: Target) {
+        if let Some(peer) = self.peers.get_mut(&target) {
+            peer.last_status = PeerStatus::KeyRefused;
         }
     }
 

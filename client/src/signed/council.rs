@@ -61,6 +61,12 @@ pub(super) fn explain_refusal(reply: &mut Reply, request: &[u8]) {
     }
 }
 
+/// Returns true if a request has failed because the council has not approved it, with or without the addition of
+/// [`explain_refusal`]. The code does not tell, because the failure of an unauthorized key has the same one.
+pub(crate) fn is_unapproved(failure: &Failure) -> bool {
+    failure.detail.starts_with(NOT_APPROVED.as_bytes())
+}
+
 impl SignedAdmin {
     /// Returns the council, and the resolution with this number. The number 0 selects the last one.
     ///

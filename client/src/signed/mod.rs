@@ -23,6 +23,7 @@ use lockstep_types::{DecodeError, Failure, FaultModel};
 pub use self::admin::{SignedAdmin, SignedAdminError};
 pub use self::chain::Blocks;
 pub use self::council::Draft;
+pub(crate) use self::council::is_unapproved;
 pub use self::credentials::{Credentials, CredentialsError, genesis_from_json, genesis_to_json};
 pub use self::epochs::Epochs;
 pub use self::receipt::{Proven, ReceiptError, SavedReceipt};

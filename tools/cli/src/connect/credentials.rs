@@ -86,8 +86,14 @@ pub fn missing() -> CliError {
 }
 
 /// Adds the next step to an error message about a key that is not authorized. Any signed request can fail that way.
+///
+/// A [`CliError`] keeps only the text of its cause, so this function looks for the constants from which the failure's
+/// text is made.
 pub fn with_remedy(message: String) -> String {
-    if !message.contains(FailureCode::NotAuthorized.description()) || message.contains(NOT_APPROVED) {
+    let is_unauthorized = message.contains(FailureCode::NotAuthorized.description());
+    // A request that the council has not approved fails with the same code, but adding the key would not help.
+    let is_unapproved = message.contains(NOT_APPROVED);
+    if !is_unauthorized || is_unapproved {
         return message;
     }
     format!("{message}; the admin can authorize the key with `lockstep key add`, and `lockstep key show DIR` prints it")
