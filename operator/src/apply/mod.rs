@@ -29,6 +29,7 @@ use crate::decide::{Action, Removal, ReplaceReason};
 use crate::model::object::{Kind, MANAGER, NO_PRUNING, Object, REPLACING, RESTORE, SERVICE_ID, STRANDED};
 use crate::model::observed::Observed;
 use crate::model::restore;
+use crate::model::site::Place;
 use crate::model::stranded::Outage;
 use crate::model::validate::Service;
 use crate::state::ServiceState;
@@ -70,7 +71,7 @@ impl Executor<'_> {
     /// Carries out `action`. Objects are taken from `desired`, and their applied versions are recorded in `state`.
     pub async fn apply(&self, action: &Action, desired: &[Object], state: &mut ServiceState) -> Result<Applied, Error> {
         let client = &self.context.client;
-        let link = |ordinal: &usize| self.observed.link(*ordinal);
+        let link = |ordinal: &usize| self.observed.link(Place::Local(*ordinal));
         state.client_service_failed = false;
         match action {
             Action::Adopt(keys) => {

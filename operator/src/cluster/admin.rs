@@ -17,6 +17,7 @@ use lockstep_types::{Change, CodeId, CodeLimits, Epoch};
 use crate::cluster::error::Error;
 use crate::cluster::replicas::Link;
 use crate::model::observed::Observed;
+use crate::model::site::Place;
 use crate::model::validate::Service;
 
 /// The timeout for setting the quota in the crash model. It is short because the call delays the rest of the reconcile.
@@ -33,15 +34,15 @@ pub enum Admin {
 }
 
 impl Admin {
-    /// Returns `None` if an address or the credentials are missing. `ordinal` is the pod to call in the crash model.
-    pub fn new(service: &Service, observed: &Observed, ordinal: usize) -> Option<Self> {
+    /// Returns `None` if an address or the credentials are missing. `place` is the pod to call in the crash model.
+    pub fn new(service: &Service, observed: &Observed, place: Place) -> Option<Self> {
         if observed.byzantine.is_none() {
-            return observed.link(ordinal).map(Admin::Direct);
+            return observed.link(place).map(Admin::Direct);
         }
         let credentials = observed.admin_key.credentials(service.recorded.as_ref()?)?;
         let running = observed.everywhere().filter(|(_, replica)| replica.service.is_some());
         // A client has one transport. While the pods differ, it takes the larger group.
-        let links = running.filter_map(|(ordinal, _)| observed.link(ordinal));
+        let links = running.filter_map(|(place, _)| observed.link(place));
         let (tls, plain): (Vec<_>, Vec<_>) = links.partition(|link| link.certificates.is_some());
         let larger_group = if tls.len() >= plain.len() { tls } else { plain };
         Some(Admin::Signed(larger_group, Box::new(credentials)))

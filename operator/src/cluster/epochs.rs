@@ -33,7 +33,7 @@ impl Epochs {
         let mut replicas = Vec::new();
         for (place, report) in observed.details.all_reports() {
             if is_ahead(report, proven.newest())
-                && let Some(link) = observed.link(*place)
+                && let Some(link) = observed.link(place)
                 && let Ok(client) = link.connect()
             {
                 replicas.push(client.with_timeout(TIMEOUT));

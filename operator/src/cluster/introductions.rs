@@ -11,13 +11,14 @@ use lockstep_types::NotReadyCode;
 use crate::build::PEER_PORT;
 use crate::cluster::replicas;
 use crate::model::observed::Observed;
+use crate::model::site::Place;
 use crate::model::validate::Service;
 
 /// Sends the suggestions in the background. A failure is harmless, because DNS catches up.
 pub fn send(observed: &Observed) {
     let not_ready = |ordinal| observed.pods.get(&ordinal)?.replica.as_ref()?.not_ready;
     for (ordinal, peers) in suggestions(&observed.addresses, not_ready) {
-        let Some(link) = observed.link(ordinal) else { continue };
+        let Some(link) = observed.link(Place::Local(ordinal)) else { continue };
         let Ok(client) = link.connect() else { continue };
         tokio::spawn(async move {
             if let Err(error) = client.suggest_peers(&peers).await {
@@ -39,7 +40,7 @@ pub fn resend_genesis(service: &Service, observed: &Observed) {
         if !is_initial_voter || replica.not_ready != Some(NotReadyCode::NotBootstrapped) {
             continue;
         }
-        let Some(link) = observed.link(ordinal) else { continue };
+        let Some(link) = observed.link(Place::Local(ordinal)) else { continue };
         let genesis = genesis.clone();
         tokio::spawn(async move {
             if let Err(error) = replicas::send_genesis(&[link], &genesis).await {

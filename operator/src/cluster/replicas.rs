@@ -11,6 +11,7 @@ use lockstep_types::{Genesis, NotReadyCode, ReplicaId, Slot};
 
 use crate::build::CLIENT_PORT;
 use crate::model::observed::{Diverged, Members, Observed, Replica, Token};
+use crate::model::site::Place;
 
 /// The timeout of a status call. A replica answers without consulting its peers, so this only allows for a busy node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -126,11 +127,18 @@ impl Link {
 
 impl Observed {
     /// Returns the way to call the replica at this place, or `None` if its address or the credentials are missing.
-    pub fn link(&self, ordinal: usize) -> Option<Link> {
-        // The replicas of other sites are called only over TLS.
-        if let Some(address) = self.sites.addresses.get(&ordinal) {
-            return Some(Link { address: address.clone(), certificates: Some(self.tls.admin.clone()?), token: None });
+    pub fn link(&self, place: Place) -> Option<Link> {
+        match place {
+            Place::Local(ordinal) => self.local_link(ordinal),
+            // The replicas of other sites are called only over TLS.
+            Place::Remote(pod) => {
+                let address = self.sites.addresses.get(&pod)?.clone();
+                Some(Link { address, certificates: Some(self.tls.admin.clone()?), token: None })
+            }
         }
+    }
+
+    fn local_link(&self, ordinal: usize) -> Option<Link> {
         let address = self.addresses.get(&ordinal)?.clone();
         let uses_tls = self.tls.pods.get(&ordinal).is_some_and(|pod| !pod.is_plaintext());
         if uses_tls {

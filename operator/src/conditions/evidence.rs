@@ -7,6 +7,7 @@ use super::{Draft, FAULT_TOLERANT, REPLICA_FAULTY, Report};
 use crate::model::observed::Observed;
 use crate::model::observed::proven::Facts;
 use crate::model::problem::Problem;
+use crate::model::site::Place;
 use crate::model::validate::Service;
 
 impl Report for Facts {
@@ -28,7 +29,7 @@ impl Report for Facts {
         }
 
         // A faulty voter may be ready, but the service cannot count on it as a spare.
-        let is_sound = |place: usize, id| observed.is_ready(place, genesis) && !self.faulty.contains(id);
+        let is_sound = |place: Place, id| observed.is_ready_at(place, genesis) && !self.faulty.contains(id);
         let sound = observed.everywhere().filter(|(place, replica)| is_sound(*place, &replica.id)).count();
         if list.holds(FAULT_TOLERANT) && sound <= observed.members(genesis).configuration.quorum() {
             let message = format!("{sound} replicas are ready and not known to be faulty; none may fail");

@@ -179,7 +179,7 @@ pub fn status(
     status.selector = Some(build::selector_text(&service.name));
     status.service_id = genesis.map(|genesis| genesis.service.to_string());
     status.genesis = genesis.map(write_genesis);
-    status.leader = genesis.and_then(|genesis| observed.leader(genesis)).map(|ordinal| service.pod_name(ordinal));
+    status.leader = genesis.and_then(|genesis| observed.leader(genesis)).map(|place| service.place_name(place));
     status.members = genesis.map(|genesis| members(service, observed, genesis)).unwrap_or_default();
     status.operation = operation::operation(service, observed, under_way, genesis.is_some() && !bootstrapping, now);
     status.volume_size = claims::granted(observed);

@@ -11,6 +11,7 @@ use super::*;
 use crate::decide::{Blocker, ChangeStep, MemberChange, Refusal, Removal};
 use crate::model::object::{Kind, ObjectKey};
 use crate::model::observed::{Claim, Diverged, Members, Pod, Replica, Revision};
+use crate::model::site::Place;
 use crate::model::validate::tests::{example, genesis};
 
 pub fn at(second: i64) -> Time {
@@ -220,7 +221,9 @@ fn member_replacement_is_one_operation_across_its_steps() {
         voters: 3,
     };
     let target = Some((Slot::new(3), lost));
-    let change = |change, plan| Decision::Act(Action::ChangeMembers { leader: 0, change, epoch: Epoch::FIRST, plan });
+    let change = |change, plan| {
+        Decision::Act(Action::ChangeMembers { leader: Place::Local(0), change, epoch: Epoch::FIRST, plan })
+    };
     let mut service = bootstrapped();
     let add = change(Change::AddStandby { replica: new }, step(ChangeStep::AddStandby, target));
     service.status = status(&service, &observed(2), &add, None, &[], &at(1));

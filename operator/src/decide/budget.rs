@@ -76,7 +76,7 @@ fn may_promote(service: &Service, observed: &Observed, configuration: &Configura
 
     standbys.values().any(|id| match observed.place_of(*id) {
         Some(place) => {
-            let is_behind = observed.replica(place).is_some_and(|standby| !standby.caught_up);
+            let is_behind = observed.replica_at(place).is_some_and(|standby| !standby.caught_up);
             observed.byzantine.is_some() || !is_behind
         }
         // The site of a silent standby may be permanently lost, so only one of our own counts.

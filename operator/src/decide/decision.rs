@@ -12,6 +12,7 @@ use super::wait::Wait;
 use crate::model::history::History;
 use crate::model::object::ObjectKey;
 use crate::model::observed::Observed;
+use crate::model::site::Place;
 use crate::model::stranded::{Cause, Outage};
 use crate::model::validate::Service;
 
@@ -76,8 +77,8 @@ impl fmt::Display for Decision {
     }
 }
 
-/// One change to the cluster or to the replicas. Pods and claims are identified by their ordinals. A leader
-/// and its successor may have a [place](crate::model::site) at another site.
+/// One change to the cluster or to the replicas. Local pods and claims are identified by their ordinals. A pod that may
+/// be at another site has a [`Place`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Become the controller of these objects, which have none.
@@ -124,10 +125,10 @@ pub enum Action {
     },
     /// Transfer leadership, so that the leader can be restarted or removed.
     HandOver {
-        /// The leader's pod.
+        /// The leader's pod, which is local.
         leader: usize,
         /// The successor's pod.
-        to: usize,
+        to: Place,
         /// The successor's identity.
         target: ReplicaId,
         /// The membership change that requires the transfer. `None` in a rollout.
@@ -136,7 +137,7 @@ pub enum Action {
     /// Ask the leader to change the membership.
     ChangeMembers {
         /// The leader's pod. A Byzantine service gets the change through any replica.
-        leader: usize,
+        leader: Place,
         /// The change.
         change: Change,
         /// The epoch that the decision is based on. The leader rejects the change in any other epoch.
@@ -399,7 +400,7 @@ impl Action {
             Action::HandOver { leader, to, plan, .. } => {
                 let aim = if plan.is_some() { "remove it from the service" } else { "replace its pod" };
                 let leader = service.pod_name(*leader);
-                let to = service.pod_name(*to);
+                let to = service.place_name(*to);
                 format!("transferred leadership from {leader} to {to}, in order to {aim}")
             }
             Action::ChangeMembers { change: Change::AddStandby { replica }, plan, .. } => {

@@ -12,6 +12,7 @@ use super::{liveness, placement, sites};
 use crate::model::history::History;
 use crate::model::object::Ownership;
 use crate::model::observed::Observed;
+use crate::model::site::Place;
 use crate::model::validate::Service;
 
 /// Asserts that [`decide`](super::decide) may choose `action` for these inputs.
@@ -115,7 +116,11 @@ fn check_eviction(genesis: &Genesis, observed: &Observed, ordinal: usize) {
     let quorum = observed.members(genesis).configuration.quorum();
     debug_assert!(ready > quorum, "restarting voter {ordinal} leaves no quorum");
     if observed.byzantine.is_none() {
-        debug_assert_ne!(observed.leader(genesis), Some(ordinal), "the leader is restarted without a transfer");
+        debug_assert_ne!(
+            observed.leader(genesis),
+            Some(Place::Local(ordinal)),
+            "the leader is restarted without a transfer"
+        );
     }
 }
 

@@ -29,7 +29,7 @@ pub fn is_connected_to_leader(service: &Service, observed: &Observed, ordinal: u
         Some(facts) => &facts.connected,
         None => {
             let leader = service.recorded.as_ref().and_then(|genesis| observed.leader(genesis));
-            let Some(leader) = leader.and_then(|place| observed.replica(place)) else { return false };
+            let Some(leader) = leader.and_then(|place| observed.replica_at(place)) else { return false };
             &leader.connected_peers
         }
     };

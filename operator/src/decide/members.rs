@@ -39,6 +39,7 @@ use super::sites;
 use super::text::PodReasons;
 use super::wait::Wait;
 use crate::model::observed::Observed;
+use crate::model::site::Place;
 use crate::model::validate::Service;
 
 /// Returns the next step of a membership change. Returns `None` if no change is needed, or if no new replica is
@@ -162,7 +163,8 @@ impl Planner<'_> {
 
         let removal = Change::Remove { slot };
         let plan = |step| self.plan(Purpose::ScaleDown, step, Some((slot, id)), None);
-        let needs_transfer = self.observed.byzantine.is_none() && self.observed.leader(self.genesis) == Some(ordinal);
+        let surplus = Place::Local(ordinal);
+        let needs_transfer = self.observed.byzantine.is_none() && self.observed.leader(self.genesis) == Some(surplus);
         if !needs_transfer {
             return self.change(removal, plan(ChangeStep::Remove));
         }
@@ -172,12 +174,12 @@ impl Planner<'_> {
         if let Some(blocker) = self.blocker(&removal, Purpose::ScaleDown) {
             return self.wait(plan, blocker);
         }
-        let is_ready = |place: usize| self.observed.is_ready(place, self.genesis);
+        let is_ready = |place: Place| self.observed.is_ready_at(place, self.genesis);
         let mut successor =
             self.observed.successor(|place| sites::stays(self.service, self.observed, place) && is_ready(place));
         // A smaller site promotes its first voter only after this one has shrunk, so a surplus voter leads meanwhile.
         if successor.is_none() && self.service.site.is_some() {
-            successor = self.observed.successor(|place| place != ordinal && is_ready(place));
+            successor = self.observed.successor(|place| place != surplus && is_ready(place));
         }
         let Some((to, replica)) = successor else { return self.wait(plan, Blocker::Quorum) };
         Decision::Act(Action::HandOver { leader: ordinal, to, target: replica.id, plan: Some(plan) })
@@ -324,7 +326,7 @@ impl Planner<'_> {
     }
 
     fn is_ready(&self, id: ReplicaId) -> bool {
-        self.observed.place_of(id).is_some_and(|place| self.observed.is_ready(place, self.genesis))
+        self.observed.place_of(id).is_some_and(|place| self.observed.is_ready_at(place, self.genesis))
     }
 
     /// Returns true if every voter that is not surplus is ready, or if only a straggler is not.
@@ -357,7 +359,7 @@ impl Planner<'_> {
         let mut recipient = self.observed.leader(self.genesis);
         // Any replica accepts a signed change, and the pod of a Byzantine leader may not respond.
         if recipient.is_none() && self.observed.byzantine.is_some() {
-            recipient = self.observed.replicas().next().map(|(ordinal, _)| ordinal);
+            recipient = self.observed.replicas().next().map(|(ordinal, _)| Place::Local(ordinal));
         }
         let Some(leader) = recipient else { return self.wait(plan, Blocker::Leader) };
         let epoch = self.placement.configuration.epoch();

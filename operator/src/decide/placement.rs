@@ -139,11 +139,11 @@ pub fn blocker(genesis: &Genesis, observed: &Observed) -> Option<Blocker> {
     let is_settled = if observed.byzantine.is_some() {
         members.settled
     } else {
-        let Some(leader) = observed.leader(genesis).filter(|leader| observed.is_ready(*leader, genesis)) else {
+        let Some(leader) = observed.leader(genesis).filter(|leader| observed.is_ready_at(*leader, genesis)) else {
             return Some(Blocker::Leader);
         };
         // A leader that knows only an older configuration may have been deposed.
-        match observed.replica(leader).and_then(|replica| replica.members.as_ref()) {
+        match observed.replica_at(leader).and_then(|replica| replica.members.as_ref()) {
             Some(reported) if reported.configuration.epoch() == members.configuration.epoch() => reported.settled,
             Some(_) | None => return Some(Blocker::Leader),
         }

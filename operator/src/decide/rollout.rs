@@ -27,6 +27,7 @@ use super::wait::Wait;
 use crate::model::history::History;
 use crate::model::memory;
 use crate::model::observed::{Observed, Pod, Replica};
+use crate::model::site::Place;
 use crate::model::validate::Service;
 
 /// Replaces an outdated pod that cannot run. Such a pod contributes nothing, so this does not wait for a quorum.
@@ -180,7 +181,7 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
 fn restart_ready_voter(genesis: &Genesis, observed: &Observed, outdated: &[usize]) -> Option<Decision> {
     let leader = observed.leader(genesis);
     // Start with the highest ordinal, as a StatefulSet does.
-    let follower = outdated.iter().rev().find(|ordinal| Some(**ordinal) != leader);
+    let follower = outdated.iter().rev().find(|ordinal| Some(Place::Local(**ordinal)) != leader);
     if observed.byzantine.is_some() {
         // A faulty leader could refuse a transfer for ever.
         let ordinal = follower.or(outdated.first())?;
@@ -192,9 +193,10 @@ fn restart_ready_voter(genesis: &Genesis, observed: &Observed, outdated: &[usize
         return Some(Decision::evict_pod(observed, *follower));
     }
 
-    // Only the leader is outdated. All other voters are ready, and the local ones are updated.
-    let (to, replica) = observed.successor(|place| place != leader && observed.is_ready(place, genesis))?;
-    Some(Decision::Act(Action::HandOver { leader, to, target: replica.id, plan: None }))
+    // Only the leader is outdated, so it is local. All other voters are ready, and the local ones are updated.
+    let ordinal = leader.local()?;
+    let (to, replica) = observed.successor(|place| place != leader && observed.is_ready_at(place, genesis))?;
+    Some(Decision::Act(Action::HandOver { leader: ordinal, to, target: replica.id, plan: None }))
 }
 
 /// Chooses an outdated pod that responds but is not ready, while other voters are not ready either.
@@ -238,7 +240,7 @@ fn heal(service: &Service, genesis: &Genesis, observed: &Observed, unready: &[us
 
     let ordinal = responding.next()?;
     let others_responding =
-        observed.everywhere().filter(|(place, replica)| *place != ordinal && !replica.retired).count();
+        observed.everywhere().filter(|(place, replica)| *place != Place::Local(ordinal) && !replica.retired).count();
     let can_be_spared = is_quorum_ready || (updated_unready.is_empty() && others_responding >= quorum);
     if !can_be_spared || !sites::may_heal(service, observed) {
         return None;

@@ -36,7 +36,6 @@
 //! approved.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use lockstep_api::reason::Reason;
 use lockstep_client::{ListedSite, SiteStatement};
@@ -48,7 +47,7 @@ use super::text::names;
 use super::wait::Wait;
 use crate::model::observed::Observed;
 use crate::model::problem::{Problem, quoted};
-use crate::model::site::{REMOTE, Site, site_of};
+use crate::model::site::{Place, Site, SiteKey, site_of};
 use crate::model::validate::Service;
 
 /// Returns what this site should state, or `None` for a service in one cluster.
@@ -108,17 +107,17 @@ fn unready_voters(service: &Service, observed: &Observed) -> Vec<usize> {
 /// another site is silent or failing, and of several sites with such voters, the first goes first.
 pub(super) fn may_heal(service: &Service, observed: &Observed) -> bool {
     let Some(site) = &service.site else { return true };
-    for (other, places) in site.others() {
+    for (other, key) in site.others() {
         let mut voters = service.status.members.iter().filter(|member| !member.standby);
         let has_voters = voters.any(|voter| voter.pod.as_deref().and_then(site_of) == Some(other.name.as_str()));
         if !has_voters {
             continue;
         }
-        let is_silent = observed.sites.stated(places.clone()).next().is_none();
+        let is_silent = observed.sites.stated(key).next().is_none();
         if is_silent {
             return false;
         }
-        for statement in observed.sites.stated(places) {
+        for statement in observed.sites.stated(key) {
             let heals_first = statement.healing && site.is_after(&other.name);
             if statement.failing || heals_first {
                 return false;
@@ -138,9 +137,7 @@ pub fn disagreement(service: &Service, observed: &Observed) -> Option<Problem> {
 pub fn differences<'a>(service: &'a Service, observed: &'a Observed) -> impl Iterator<Item = Problem> {
     let our_service = known_service(service, observed).map(|id| id.to_string());
     let others = service.site.iter().flat_map(|site| site.others().map(move |other| (site, other)));
-    others.filter_map(move |(site, (other, places))| {
-        difference(site, our_service.as_deref(), observed, &other.name, places)
-    })
+    others.filter_map(move |(site, (other, key))| difference(site, our_service.as_deref(), observed, &other.name, key))
 }
 
 /// Returns the service that this resource has recorded or is asked to adopt, or else the first that any replica runs.
@@ -151,15 +148,15 @@ fn known_service(service: &Service, observed: &Observed) -> Option<ServiceId> {
     service.adopt.or_else(|| observed.everywhere().find_map(|(_, replica)| replica.service))
 }
 
-/// Returns the first difference between our `site` and the one that it lists under `name`, at `places`.
+/// Returns the first difference between our `site` and the one that it lists under `name` and `key`.
 fn difference(
     site: &Site,
     our_service: Option<&str>,
     observed: &Observed,
     name: &str,
-    places: Range<usize>,
+    key: SiteKey,
 ) -> Option<Problem> {
-    let statements = || observed.sites.stated(places.clone());
+    let statements = || observed.sites.stated(key);
 
     if let Some(misplaced) = statements().find(|statement| statement.name != name) {
         let message = format!("an address of site {name} leads to site {}; correct it", quoted(&misplaced.name));
@@ -167,7 +164,7 @@ fn difference(
     }
 
     if let Some(ours) = our_service {
-        let running = observed.sites.replicas.range(places.clone()).filter_map(|(_, replica)| replica.service);
+        let running = observed.sites.replicas_at(key).filter_map(|(_, replica)| replica.service);
         let stated = statements().map(|statement| statement.service.clone());
         let mut their_services = running.map(|id| id.to_string()).chain(stated);
         // A site without a service states an empty one.
@@ -188,8 +185,8 @@ fn difference(
 /// Returns each site whose spec would put other settings into the replicated state. A field that only one of two
 /// releases states does not count.
 pub fn other_settings(site: &Site, observed: &Observed) -> impl Iterator<Item = Problem> {
-    site.others().filter_map(|(ListedSite { name, .. }, places)| {
-        let mut stated = observed.sites.stated(places).flat_map(|statement| &statement.settings);
+    site.others().filter_map(|(ListedSite { name, .. }, key)| {
+        let mut stated = observed.sites.stated(key).flat_map(|statement| &statement.settings);
         let (field, _) = stated.find(|(field, value)| site.settings.get(*field).is_some_and(|ours| ours != *value))?;
         let message = format!("site {name} has another spec.{field}; the value in force stays until all sites agree");
         Some(Problem { reason: Reason::SiteSettingsDiffer, message })
@@ -203,12 +200,12 @@ pub fn primary<'a>(service: &'a Service, observed: &Observed) -> Option<&'a str>
     let genesis = service.recorded.as_ref()?;
 
     let mut first_leaving = None;
-    for (listed, places) in site.all() {
-        let has_ready_voter = observed.ready_places(genesis).any(|place| places.contains(&place));
+    for (listed, key) in site.all() {
+        let has_ready_voter = observed.ready_places(genesis).any(|place| place.site() == key);
         if !has_ready_voter {
             continue;
         }
-        match wanted(service, observed, places) {
+        match wanted(service, observed, key) {
             // The site's replicas show no statement of an operator, or conflicting ones.
             None => {}
             Some(0) => first_leaving = first_leaving.or(Some(listed.name.as_str())),
@@ -238,7 +235,7 @@ pub fn settings_obstacle(service: &Service, observed: &Observed) -> Option<Strin
     }
 
     // A voter consents if it is ours, or if it shows a statement, whose settings were compared above.
-    let consents = |place: &usize| *place < REMOTE || observed.sites.stated_at(*place).is_some();
+    let consents = |place: &Place| place.site() == SiteKey::Local || observed.sites.stated_at(*place).is_some();
     let has_consent = service.recorded.as_ref().is_some_and(|genesis| {
         let consenting = observed.ready_places(genesis).filter(consents).count();
         consenting >= observed.members(genesis).configuration.quorum()
@@ -264,14 +261,14 @@ pub(super) fn before_founding(service: &Service, observed: &Observed) -> Option<
         return Some(Wait::Sites("waiting until the local replicas show the list of sites".to_owned()));
     }
 
-    for (ListedSite { name, addresses }, places) in site.others() {
-        let statements: Vec<_> = observed.sites.stated(places.clone()).collect();
+    for (ListedSite { name, addresses }, key) in site.others() {
+        let statements: Vec<_> = observed.sites.stated(key).collect();
         if statements.iter().any(|statement| !statement.service.is_empty()) {
             return Some(Wait::Sites(format!("site {name} belongs to a service; waiting for one of its replicas")));
         }
 
         // A pod that does not respond may hold the data of a service, and only a statement tells how many pods exist.
-        let responding = observed.sites.replicas.range(places).count();
+        let responding = observed.sites.replicas_at(key).count();
         let all_have_statements = !statements.is_empty() && statements.len() == responding;
         let all_pods_respond = statements.iter().all(|statement| statement.pods as usize <= responding);
         if !all_have_statements || !all_pods_respond {
@@ -302,10 +299,10 @@ fn voting_sites<'a>(
     site: &'a Site,
     genesis: &Genesis,
     observed: &'a Observed,
-) -> impl Iterator<Item = (&'a ListedSite, Range<usize>)> {
+) -> impl Iterator<Item = (&'a ListedSite, SiteKey)> {
     let configuration = observed.members(genesis).configuration;
-    let voter_places: Vec<usize> = configuration.voters().values().filter_map(|id| observed.place_of(*id)).collect();
-    site.others().filter(move |(_, places)| voter_places.iter().any(|place| places.contains(place)))
+    let voter_places: Vec<Place> = configuration.voters().values().filter_map(|id| observed.place_of(*id)).collect();
+    site.others().filter(move |(_, key)| voter_places.iter().any(|place| place.site() == *key))
 }
 
 /// Returns true if this site asks for the turn to restart a voter, or holds it.
@@ -327,7 +324,7 @@ fn wants_turn(service: &Service, site: &Site, genesis: &Genesis, observed: &Obse
     };
     let earlier_site_wants_turn = voting_sites(site, genesis, observed)
         .filter(|(other, _)| site.is_after(&other.name))
-        .any(|(_, places)| observed.sites.stated(places).any(|statement| statement.restarting));
+        .any(|(_, key)| observed.sites.stated(key).any(|statement| statement.restarting));
     asks_for_turn && !earlier_site_wants_turn
 }
 
@@ -339,10 +336,11 @@ pub(super) fn before_restart(service: &Service, genesis: &Genesis, observed: &Ob
         return None;
     }
 
-    for (ListedSite { name, .. }, places) in others {
-        for (place, _) in observed.sites.replicas.range(places) {
+    for (ListedSite { name, .. }, key) in others {
+        for (pod, _) in observed.sites.replicas_at(key) {
             // A replica without a statement does not rule out that its operator is restarting a voter.
-            let is_idle = observed.sites.stated_at(*place).is_some_and(|statement| !statement.restarting);
+            let shown = observed.sites.stated_at(Place::Remote(*pod));
+            let is_idle = shown.is_some_and(|statement| !statement.restarting);
             if !is_idle {
                 return Some(Wait::Turn(format!("the operator of site {name} has finished its restarts")));
             }
@@ -362,7 +360,7 @@ pub(super) fn absent_voters(service: &Service, genesis: &Genesis, observed: &Obs
     let configuration = observed.members(genesis).configuration;
     let mut absent = Vec::new();
     for (slot, id) in configuration.voters() {
-        let is_ready = observed.place_of(*id).is_some_and(|place| observed.is_ready(place, genesis));
+        let is_ready = observed.place_of(*id).is_some_and(|place| observed.is_ready_at(place, genesis));
         if !is_ready && !observed.manages(service, *id) {
             absent.push(observed.last_pod_name(service, *id).unwrap_or(slot.to_string()));
         }
@@ -414,14 +412,13 @@ fn wait_until_reached(service: &Service, observed: &Observed, newcomer: Option<R
     Some(Wait::Sites(format!("waiting until the operator of another site reaches {pod} at {address}")))
 }
 
-/// Returns the number of voters that the site with these places asks for, if that is known.
-pub fn wanted(service: &Service, observed: &Observed, places: Range<usize>) -> Option<usize> {
-    let is_this_site = places.contains(&0);
-    if is_this_site {
+/// Returns the number of voters that the site with this key asks for, if that is known.
+pub fn wanted(service: &Service, observed: &Observed, key: SiteKey) -> Option<usize> {
+    if key == SiteKey::Local {
         return Some(service.replicas);
     }
 
-    let mut stated = observed.sites.stated(places.clone()).map(|statement| statement.voters as usize);
+    let mut stated = observed.sites.stated(key).map(|statement| statement.voters as usize);
     if let Some(first) = stated.next() {
         // The replicas of a site differ while its operator is updating their statements.
         let all_agree = stated.all(|other| other == first);
@@ -430,7 +427,7 @@ pub fn wanted(service: &Service, observed: &Observed, places: Range<usize>) -> O
 
     // A site that has left has no replica through which it could say so.
     let site = service.site.as_ref()?;
-    let (listed, _) = site.all().find(|(_, listed_places)| *listed_places == places)?;
+    let (listed, _) = site.all().find(|(_, listed_key)| *listed_key == key)?;
     let was_leaving = service.status.sites.iter().any(|status| status.name == listed.name && status.leaving);
     was_leaving.then_some(0)
 }
@@ -438,8 +435,8 @@ pub fn wanted(service: &Service, observed: &Observed, places: Range<usize>) -> O
 /// Returns the number of voters that all sites ask for together, or the reason why they must not scale.
 pub(super) fn target(service: &Service, site: &Site, observed: &Observed) -> Result<usize, Wait> {
     let mut sum = 0;
-    for (ListedSite { name, .. }, places) in site.all() {
-        let Some(voters) = wanted(service, observed, places) else {
+    for (ListedSite { name, .. }, key) in site.all() {
+        let Some(voters) = wanted(service, observed, key) else {
             let message = format!("scaling waits until site {name} responds, or is removed from spec.site.sites");
             return Err(Wait::Sites(message));
         };
@@ -503,11 +500,8 @@ pub(super) fn before_shrinking(
 }
 
 /// Returns true if the pod at this place is not being scaled away.
-pub(super) fn stays(service: &Service, observed: &Observed, place: usize) -> bool {
-    let ordinal = place % REMOTE;
-    let first_place = place - ordinal;
-    let site_places = first_place..first_place + REMOTE;
-    wanted(service, observed, site_places).is_some_and(|voters| ordinal < voters)
+pub(super) fn stays(service: &Service, observed: &Observed, place: Place) -> bool {
+    wanted(service, observed, place.site()).is_some_and(|voters| place.ordinal_at_site() < voters)
 }
 
 /// Returns true if nothing is left of a site that is leaving. The status decides, because no replica may respond.
@@ -525,5 +519,5 @@ pub(super) fn has_left(service: &Service, observed: &Observed) -> bool {
 /// Returns true if every local replica shows a statement with this property. One of an earlier release shows none,
 /// which makes the other sites wait.
 fn is_announced(observed: &Observed, holds: impl Fn(&SiteStatement) -> bool) -> bool {
-    observed.sites.statements.range(..REMOTE).all(|(_, statement)| holds(statement))
+    observed.sites.local_statements().all(|(_, statement)| holds(statement))
 }

@@ -22,6 +22,7 @@ use super::refusal::Refusal;
 use crate::model::history::History;
 use crate::model::object::Kind;
 use crate::model::observed::{Claim, Observed};
+use crate::model::site::Place;
 use crate::model::stranded::{Cause, Outage, Verdict};
 use crate::model::validate::Service;
 
@@ -144,7 +145,10 @@ pub fn replace_unusable(
     }
 
     let quorum = observed.members(genesis).configuration.quorum();
-    let can_spare = |ordinal: usize| observed.ready_places(genesis).filter(|other| *other != ordinal).count() >= quorum;
+    let can_spare = |ordinal: usize| {
+        let other_ready_voters = observed.ready_places(genesis).filter(|other| *other != Place::Local(ordinal));
+        other_ready_voters.count() >= quorum
+    };
     if let Some(half_replaced) = interrupted(service, observed, history, can_spare) {
         return Some(replace(observed, half_replaced));
     }

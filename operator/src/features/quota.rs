@@ -12,6 +12,7 @@ use crate::cluster::admin::Admin;
 use crate::decide::sites;
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
+use crate::model::site::Place;
 use crate::model::validate::Service;
 
 /// What it takes to put `spec.quota` in force.
@@ -41,7 +42,7 @@ async fn set_retention(service: &Service, observed: &Observed) -> Option<Problem
     }
     let cause = match periods {
         None => "the replicas run a release before 0.1.3; upgrade spec.image or remove spec.retention".to_owned(),
-        Some(_) => match Admin::new(service, observed, pod)?.set_retention(service.retention).await {
+        Some(_) => match Admin::new(service, observed, Place::Local(pod))?.set_retention(service.retention).await {
             Ok(()) => return None,
             Err(error) => error.to_string(),
         },
@@ -54,7 +55,7 @@ async fn set_quota(service: &Service, observed: &Observed) -> Option<Problem> {
         Plan::Unsupported => {
             "the replicas run a release without quotas; upgrade spec.image or remove spec.quota".to_owned()
         }
-        Plan::Set(pod) => match Admin::new(service, observed, pod)?.set_quota(service.quota).await {
+        Plan::Set(pod) => match Admin::new(service, observed, Place::Local(pod))?.set_quota(service.quota).await {
             Ok(()) => {
                 let Service { name, namespace, quota, .. } = service;
                 tracing::info!(service = %name, %namespace, bytes = ?quota, "set the quota");

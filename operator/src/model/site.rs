@@ -1,21 +1,27 @@
-//! `spec.site`, and the numbering of the pods at all sites.
+//! `spec.site`, and the types that identify the pods at all sites.
 //!
-//! A *place* is a pod at any site. That of a local pod is its ordinal, and each other site has a range from [`REMOTE`]
-//! upwards. An action can therefore name a leader wherever it runs, while the maps of pods and claims never have an
-//! entry for another site.
-//!
-//! The range of another site follows from its position in the list. For the service kv with the sites a, b and c, the
-//! operator of b has this numbering:
+//! A [`Place`] is a pod at any site. A local pod is known by its ordinal, and a [`RemotePod`] also by the position of
+//! its site in the list. For the service kv with the sites a, b and c, the operator of b identifies the second pods so:
 //!
 //! ```text
-//! site   places     second pod   its name in the status
-//! a      100..200   101          a/kv-1
-//! b      0..100     1            kv-1
-//! c      300..400   301          c/kv-1
+//! site   SiteKey     Place                                       name in the status
+//! a      Remote(0)   Remote(RemotePod { site: 0, ordinal: 1 })   a/kv-1
+//! b      Local       Local(1)                                    kv-1
+//! c      Remote(2)   Remote(RemotePod { site: 2, ordinal: 1 })   c/kv-1
 //! ```
+//!
+//! Each value has the narrowest type that fits, so that the compiler keeps the sites apart:
+//!
+//! - Pods, claims and the actions that change them have a plain ordinal, and cannot refer to another site. So has the
+//!   leader that hands over, because an operator moves leadership only away from its own pods.
+//! - The responses of other sites are keyed by [`RemotePod`], and cannot stand in for those of a local pod.
+//! - The current leader, its successor, a statement and a link have a [`Place`].
+//!
+//! For the same reason, `Service::pod_name` takes an ordinal: its result goes into calls to Kubernetes. The name of a
+//! place, as the status and messages show it, comes from `Service::place_name`. Likewise, `Observed::replica` and
+//! `Observed::is_ready` take an ordinal, and their `_at` variants a place.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use lockstep_api::resource::{SiteService, Spec};
 use lockstep_client::{ListedSite, genesis_from_json};
@@ -24,8 +30,64 @@ use serde_json::json;
 
 use crate::model::code::Wanted;
 
-/// The first place of another site, and the number of places that each has.
-pub const REMOTE: usize = 100;
+/// A pod at any site. The local pods sort first, and the others follow in the order of the list of sites.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Place {
+    /// The pod with this ordinal in the operator's own cluster.
+    Local(usize),
+    /// A pod at another site.
+    Remote(RemotePod),
+}
+
+/// A pod at another site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RemotePod {
+    /// The position of its site in [`Site::sites`].
+    pub site: usize,
+    /// Its ordinal at that site.
+    pub ordinal: usize,
+}
+
+/// Identifies the site of a [`Place`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SiteKey {
+    /// The operator's own site.
+    Local,
+    /// The other site at this position in [`Site::sites`].
+    Remote(usize),
+}
+
+impl Place {
+    /// Returns the ordinal of a local pod, or `None` for a pod at another site.
+    pub fn local(self) -> Option<usize> {
+        match self {
+            Place::Local(ordinal) => Some(ordinal),
+            Place::Remote(_) => None,
+        }
+    }
+
+    /// Returns the site of the pod.
+    pub fn site(self) -> SiteKey {
+        match self {
+            Place::Local(_) => SiteKey::Local,
+            Place::Remote(pod) => SiteKey::Remote(pod.site),
+        }
+    }
+
+    /// Returns the ordinal that the pod has at its own site. To act on a pod or a claim, use [`Place::local`].
+    pub fn ordinal_at_site(self) -> usize {
+        match self {
+            Place::Local(ordinal) | Place::Remote(RemotePod { ordinal, .. }) => ordinal,
+        }
+    }
+}
+
+impl RemotePod {
+    /// Returns true if the pod belongs to this site.
+    pub fn is_at(self, site: SiteKey) -> bool {
+        site == SiteKey::Remote(self.site)
+    }
+}
 
 /// This resource's part in a service with several sites.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -82,16 +144,16 @@ impl Site {
         }))
     }
 
-    /// Returns all sites with their places, in the order of the list.
-    pub fn all(&self) -> impl Iterator<Item = (&ListedSite, Range<usize>)> {
+    /// Returns all sites with their keys, in the order of the list.
+    pub fn all(&self) -> impl Iterator<Item = (&ListedSite, SiteKey)> {
         self.sites.iter().enumerate().map(|(index, site)| {
-            let first = if site.name == self.name { 0 } else { REMOTE * (index + 1) };
-            (site, first..first + REMOTE)
+            let key = if site.name == self.name { SiteKey::Local } else { SiteKey::Remote(index) };
+            (site, key)
         })
     }
 
-    /// Returns the other sites with their places.
-    pub fn others(&self) -> impl Iterator<Item = (&ListedSite, Range<usize>)> {
+    /// Returns the other sites with their keys.
+    pub fn others(&self) -> impl Iterator<Item = (&ListedSite, SiteKey)> {
         self.all().filter(|(site, _)| site.name != self.name)
     }
 
@@ -100,9 +162,13 @@ impl Site {
         self.sites.iter().take_while(|site| site.name != self.name).any(|site| site.name == name)
     }
 
-    /// Returns the place and the client address of each pod that another site may have.
-    pub fn remote_addresses(&self) -> impl Iterator<Item = (usize, &String)> {
-        self.others().flat_map(|(site, places)| places.zip(&site.addresses))
+    /// Returns each pod that another site may have, with its client address.
+    pub fn remote_addresses(&self) -> impl Iterator<Item = (RemotePod, &String)> {
+        let others = self.sites.iter().enumerate().filter(|(_, listed)| listed.name != self.name);
+        others.flat_map(|(site, listed)| {
+            let addresses = listed.addresses.iter().enumerate();
+            addresses.map(move |(ordinal, address)| (RemotePod { site, ordinal }, address))
+        })
     }
 
     /// Returns the client addresses of the local pods, in the order of their ordinals.

@@ -25,7 +25,7 @@ use thiserror::Error;
 
 use crate::model::code::Wanted;
 use crate::model::proven::{self, Transition};
-use crate::model::site::{REMOTE, Site};
+use crate::model::site::{Place, Site};
 use crate::model::tls_settings;
 
 /// The values for fields that a resource leaves unset.
@@ -149,11 +149,20 @@ impl Service {
         0..self.fault_model.sizes().iter().copied().max().unwrap_or(0)
     }
 
-    /// Returns the name of the pod with this ordinal, or SITE/POD for a place at another site.
-    pub fn pod_name(&self, place: usize) -> String {
-        match self.site.iter().flat_map(Site::others).find(|(_, places)| places.contains(&place)) {
-            Some((site, _)) => format!("{}/{}-{}", site.name, self.name, place % REMOTE),
-            None => format!("{}-{place}", self.name),
+    /// Returns the name of the pod with this ordinal.
+    pub fn pod_name(&self, ordinal: usize) -> String {
+        format!("{}-{ordinal}", self.name)
+    }
+
+    /// Returns the name of a local pod, or SITE/POD for a pod at another site.
+    pub fn place_name(&self, place: Place) -> String {
+        match place {
+            Place::Local(ordinal) => self.pod_name(ordinal),
+            Place::Remote(pod) => {
+                let listed = self.site.as_ref().and_then(|site| site.sites.get(pod.site));
+                let listed = listed.expect("a remote pod comes from this spec's list of sites");
+                format!("{}/{}", listed.name, self.pod_name(pod.ordinal))
+            }
         }
     }
 

@@ -29,7 +29,6 @@ use crate::model::object::{
     MADE_FOR, NO_PRUNING, Object, REPLACING, REPLICA_ID, RESTORE, SERVICE_ID, STRANDED, annotation,
 };
 use crate::model::observed::{Claim, Details, Observed, Owner, Pod, Revision, Token, set_uid};
-use crate::model::site::REMOTE;
 use crate::model::stranded::Outage;
 use crate::model::validate::Service;
 use crate::state::ServiceState;
@@ -38,11 +37,6 @@ use crate::state::ServiceState;
 pub async fn observe(context: &Context, service: &Service, state: &mut ServiceState) -> Result<Observed, Error> {
     let mut observed = as_reported(context, service, &mut state.features.tls).await?;
     sites::observe(service, &mut observed).await;
-    debug_assert!(
-        observed.pods.keys().chain(observed.claims.keys()).all(|ordinal| *ordinal < REMOTE),
-        "a local pod or claim has the place of another site"
-    );
-    debug_assert!(observed.sites.replicas.keys().all(|place| *place >= REMOTE), "a remote replica has a local place");
 
     if service.fault_model == FaultModel::Byzantine {
         let secret = secret(context, service, &service.admin_key_name()).await?;

@@ -10,7 +10,7 @@ use crate::cluster::replicas::{self, Link};
 use crate::model::observed::Observed;
 use crate::model::observed::sites::Sites;
 use crate::model::observed::tls::Contact;
-use crate::model::site::site_of;
+use crate::model::site::{Place, site_of};
 use crate::model::validate::Service;
 
 /// Fills in `observed.sites`. The local replicas must have been `observed` before, as the
@@ -22,12 +22,12 @@ pub async fn observe(service: &Service, observed: &mut Observed) {
         if let Some(report) = observed.details.reports.get(&ordinal)
             && let Some(statement) = &report.site
         {
-            sites.statements.insert(ordinal, statement.clone());
+            sites.statements.insert(Place::Local(ordinal), statement.clone());
         }
     }
 
     let mut calls = Vec::new();
-    for (place, address) in site.remote_addresses() {
+    for (pod, address) in site.remote_addresses() {
         // Another site is called only over TLS, which needs the operator's certificate.
         let Some(admin) = &observed.tls.admin else { break };
         let link = Link { address: address.clone(), certificates: Some(admin.clone()), token: None };
@@ -35,20 +35,20 @@ pub async fn observe(service: &Service, observed: &mut Observed) {
             let response = replicas::status(&link).await;
             // A client that signs needs the IP address of each replica that it may use.
             let resolved = if service.is_byzantine_site() && response.is_ok() { resolve(address).await } else { None };
-            (place, resolved.unwrap_or(link.address), response)
+            (pod, resolved.unwrap_or(link.address), response)
         });
     }
 
     let mut seen: BTreeSet<_> = observed.details.reports.values().map(|report| report.status.replica).collect();
-    for (place, address, response) in join_all(calls).await {
+    for (pod, address, response) in join_all(calls).await {
         match response {
             Ok(mut report) => {
                 let id = report.status.replica;
-                if service.is_byzantine_site() && is_elsewhere(service, observed, id, place) {
+                if service.is_byzantine_site() && is_elsewhere(service, observed, id, Place::Remote(pod)) {
                     continue;
                 }
                 if let Some(statement) = report.site.take() {
-                    sites.statements.insert(place, statement);
+                    sites.statements.insert(Place::Remote(pod), statement);
                 }
                 // Two addresses may lead to the same pod, whose vote must count once.
                 if !seen.insert(id) {
@@ -56,13 +56,13 @@ pub async fn observe(service: &Service, observed: &mut Observed) {
                 }
                 // `byzantine::examine` derives the facts from the full reports.
                 if service.is_byzantine_site() {
-                    observed.details.remote_reports.insert(place, report.clone());
+                    observed.details.remote_reports.insert(pod, report.clone());
                 }
-                sites.replicas.insert(place, replicas::replica(report));
-                sites.addresses.insert(place, address);
+                sites.replicas.insert(pod, replicas::replica(report));
+                sites.addresses.insert(pod, address);
             }
             Err(error) if classify(&error.to_string()) == Contact::Rejected => {
-                sites.rejected.insert(place);
+                sites.rejected.insert(pod);
             }
             Err(_) => {}
         }
@@ -76,12 +76,12 @@ async fn resolve(address: &str) -> Option<String> {
 }
 
 /// Returns true if a replica is known to be at another site than `place`. A faulty site could answer in its name.
-fn is_elsewhere(service: &Service, observed: &Observed, id: ReplicaId, place: usize) -> bool {
+fn is_elsewhere(service: &Service, observed: &Observed, id: ReplicaId, place: Place) -> bool {
     let is_local = observed.claims.values().any(|claim| claim.replica == Some(id));
     if is_local {
         return true;
     }
     let member = service.status.members.iter().find(|member| member.replica_id == id.to_string());
     let Some(recorded_pod) = member.and_then(|member| member.pod.as_deref()) else { return false };
-    site_of(recorded_pod) != site_of(&service.pod_name(place))
+    site_of(recorded_pod) != site_of(&service.place_name(place))
 }

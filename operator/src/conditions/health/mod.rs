@@ -13,6 +13,7 @@ use lockstep_client::{ConnectionLimitSource, StatusReport, Usage, WarningKind};
 use crate::model::memory;
 use crate::model::observed::Observed;
 use crate::model::problem::{Problem, quoted};
+use crate::model::site::Place;
 use crate::model::validate::Service;
 
 /// The time for which corruption is reported after it was found. The alerts use the same.
@@ -170,7 +171,7 @@ pub fn is_stalled(service: &Service, observed: &Observed, spare: usize) -> bool 
     if observed.byzantine.is_some() {
         return false;
     }
-    let Some(leader) = observed.leader(genesis) else { return false };
+    let Some(Place::Local(leader)) = observed.leader(genesis) else { return false };
     ready_voters_with(&[WarningKind::Progress]).contains(&leader)
 }
 

@@ -12,7 +12,7 @@ use crate::conditions::{self, FAULT_TOLERANT, REPLICA_FAULTY};
 use crate::decide::change::Blocker;
 use crate::decide::wait::Wait;
 use crate::model::admin_key::AdminKey;
-use crate::model::site::{REMOTE, Site};
+use crate::model::site::Site;
 use crate::model::validate::tests::byzantine;
 use crate::observe::byzantine::facts;
 
@@ -193,6 +193,11 @@ fn pods_get_the_fault_model_but_not_the_admin_key() {
     assert_eq!([4, 7, 10].map(|n| build::tests::initial_sizing(&byzantine(n)).min_available), [3, 5, 7]);
 }
 
+/// The first pods of the sites b, c and d.
+const B: RemotePod = RemotePod { site: 1, ordinal: 0 };
+const C: RemotePod = RemotePod { site: 2, ordinal: 0 };
+const D: RemotePod = RemotePod { site: 3, ordinal: 0 };
+
 /// Returns the site a of four, with one replica of the running service at each, after `edit` has changed the reports.
 fn site_a(edit: impl FnOnce(&mut Cluster)) -> (Service, Cluster) {
     site_a_of(&model(), edit)
@@ -204,12 +209,13 @@ fn site_a_of(model: &Model, edit: impl FnOnce(&mut Cluster)) -> (Service, Cluste
     let site = Site { name: "a".to_owned(), sites: sites.clone(), genesis: Some(sealed(4)), ..Site::default() };
     let cluster = examined(model, |cluster| {
         for (ordinal, ListedSite { name, .. }) in sites.iter().enumerate().skip(1) {
-            let (place, report) = (REMOTE * (ordinal + 1), cluster.details.reports.remove(&ordinal).expect("a report"));
+            let pod = RemotePod { site: ordinal, ordinal: 0 };
+            let report = cluster.details.reports.remove(&ordinal).expect("a report");
             cluster.pods.remove(&ordinal);
             cluster.claims.remove(&ordinal);
-            cluster.details.remote_reports.insert(place, report);
+            cluster.details.remote_reports.insert(pod, report);
             let statement = SiteStatement { name: name.clone(), sites: sites.clone(), voters: 1, ..Default::default() };
-            cluster.sites.statements.insert(place, statement);
+            cluster.sites.statements.insert(Place::Remote(pod), statement);
         }
         cluster.size = Some(1);
         edit(cluster);
@@ -236,7 +242,7 @@ fn site_takes_its_genesis_only_from_its_own_spec() {
 fn one_site_is_one_witness_whatever_its_addresses_report() {
     let (_, cluster) = site_a(|cluster| {
         // Site b answers for c and d as well, and claims with all three that the local replica leads.
-        for (from, to) in [(300, 201), (400, 202)] {
+        for (from, to) in [(C, RemotePod { ordinal: 1, ..B }), (D, RemotePod { ordinal: 2, ..B })] {
             let report = cluster.details.remote_reports.remove(&from).expect("a report");
             cluster.details.remote_reports.insert(to, report);
         }
@@ -248,16 +254,16 @@ fn one_site_is_one_witness_whatever_its_addresses_report() {
 
 #[test]
 fn statements_count_only_from_more_than_f_sites() {
-    for (places, are_believed) in [(&[200][..], false), (&[200, 300], true)] {
+    for (pods, are_believed) in [(&[B][..], false), (&[B, C], true)] {
         let (service, cluster) = site_a(|cluster| {
-            cluster.details.remote_reports.remove(&400);
-            for place in places {
-                let statement = cluster.sites.statements.get_mut(place).expect("a statement");
+            cluster.details.remote_reports.remove(&D);
+            for pod in pods {
+                let statement = cluster.sites.statements.get_mut(&Place::Remote(*pod)).expect("a statement");
                 statement.sites.pop();
                 statement.members.insert(id(3).to_string(), "a/kv-0".to_owned());
             }
         });
-        assert_eq!(crate::decide::sites::differences(&service, &cluster).count(), places.len());
+        assert_eq!(crate::decide::sites::differences(&service, &cluster).count(), pods.len());
         assert_eq!(crate::decide::sites::disagreement(&service, &cluster).is_some(), are_believed);
         assert_eq!(cluster.manages(&service, id(3)), are_believed);
     }
@@ -285,7 +291,7 @@ fn site_never_asks_for_a_second_vote() {
         });
         run_pods(&service, &cluster)
     };
-    assert_eq!(summary(&decide(&model)), "200: remove r1");
+    assert_eq!(summary(&decide(&model)), "1/0: remove r1");
     model.changes.push(Change::AddStandby { replica: id(9) });
     assert!(matches!(decide(&model), Decision::Wait(Wait::Members(_, Blocker::Heir, _))), "{:?}", decide(&model));
 }

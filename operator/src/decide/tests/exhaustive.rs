@@ -134,7 +134,8 @@ fn every_combination_keeps_the_invariants() {
                     }
                 }
                 Decision::Act(Action::HandOver { leader, to, .. }) => {
-                    assert_eq!((pods[*leader], pods[*to]), ((Leader, O), (Ready, N)), "{pods:?}");
+                    let to = to.local().expect("a local successor");
+                    assert_eq!((pods[*leader], pods[to]), ((Leader, O), (Ready, N)), "{pods:?}");
                     assert!(pods.iter().all(ready), "{pods:?}");
                 }
                 Decision::Converged => {

@@ -27,12 +27,21 @@ use super::placement::size;
 use super::*;
 use crate::build;
 use crate::model::observed::{Claim, Members, Owner, Pod, Replica, Revision};
+use crate::model::site::{Place, RemotePod};
 use crate::model::validate::tests::{example, genesis, service};
 
 /// Returns true if the exhaustive tests must visit every state. They need an optimised build for that, so by default
 /// they visit only a part.
 fn is_search_complete() -> bool {
     std::env::var_os("LOCKSTEP_TO_THE_END").is_some()
+}
+
+/// Returns the ordinal of a local pod, or SITE/ORDINAL with the position of another site in the list.
+fn label(place: Place) -> String {
+    match place {
+        Place::Local(ordinal) => ordinal.to_string(),
+        Place::Remote(RemotePod { site, ordinal }) => format!("{site}/{ordinal}"),
+    }
 }
 
 const FRESH: ServiceId = ServiceId::from_bytes([9; 16]);
@@ -277,8 +286,8 @@ fn summary(decision: &Decision) -> String {
             format!("record {}{}", genesis.voters.len(), if *adopted { " adopted" } else { "" })
         }
         Decision::Act(Action::SendGenesis { targets, .. }) => format!("send {}", list(targets)),
-        Decision::Act(Action::HandOver { leader, to, .. }) => format!("transfer {leader}→{to}"),
-        Decision::Act(Action::ChangeMembers { leader, change, .. }) => format!("{leader}: {change}"),
+        Decision::Act(Action::HandOver { leader, to, .. }) => format!("transfer {leader}→{}", label(*to)),
+        Decision::Act(Action::ChangeMembers { leader, change, .. }) => format!("{}: {change}", label(*leader)),
         Decision::Act(Action::Join { ordinal, slot, .. }) => format!("join {ordinal} in {slot}"),
         Decision::Act(Action::ReplacePod { ordinal, by: Removal::Eviction, .. }) => format!("evict {ordinal}"),
         Decision::Act(Action::ReplacePod { ordinal, by: Removal::Deletion, .. }) => format!("delete {ordinal}"),

@@ -22,6 +22,7 @@ use lockstep_types::{CodeId, Deployment};
 
 use crate::model::code::Source;
 use crate::model::observed::Observed;
+use crate::model::site::Place;
 use crate::model::validate::Service;
 pub use driver::Driver;
 use problem::Problem;
@@ -87,14 +88,14 @@ impl Progress {
 /// The leader is preferred. A follower may lag, so it does not count if it is behind the resource's status.
 pub fn reporter<'a>(service: &Service, observed: &'a Observed) -> Option<(usize, &'a Deployment)> {
     let genesis = service.recorded.as_ref()?;
-    let leader = observed.leader(genesis);
+    let local_leader = observed.leader(genesis).and_then(Place::local);
     let reported = service.status.code.as_ref().map_or(0, |code| code.version.unsigned_abs());
     observed
         .replicas()
         .filter(|(ordinal, _)| observed.is_ready(*ordinal, genesis))
         .filter_map(|(ordinal, replica)| Some((ordinal, replica.deployment.as_deref()?)))
-        .filter(|(ordinal, deployment)| Some(*ordinal) == leader || deployment.version >= reported)
-        .max_by_key(|(ordinal, deployment)| (deployment.version, Some(*ordinal) == leader))
+        .filter(|(ordinal, deployment)| Some(*ordinal) == local_leader || deployment.version >= reported)
+        .max_by_key(|(ordinal, deployment)| (deployment.version, Some(*ordinal) == local_leader))
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ use crate::model::drift;
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
 use crate::model::proven::Transition;
+use crate::model::site::Place;
 use crate::model::validate::Service;
 
 /// The least time between two checks of an unchanged service. A check reads every Secret, and commits blocks in a
@@ -200,7 +201,8 @@ fn admin(service: &Service, observed: &Observed) -> Result<Admin, Problem> {
     }
     let any_responding = || observed.replicas().next().map(|(ordinal, _)| ordinal);
     let pod = observed.contact(genesis).or_else(any_responding).ok_or_else(unavailable)?;
-    Admin::new(service, observed, pod).ok_or_else(|| waiting("the operator lacks the admin's credentials"))
+    Admin::new(service, observed, Place::Local(pod))
+        .ok_or_else(|| waiting("the operator lacks the admin's credentials"))
 }
 
 /// Returns the obstacle of destinations that do not have the settings of the spec yet.

@@ -14,7 +14,7 @@ use crate::cluster::namespace::Cluster;
 use crate::cluster::{replicas, report};
 use crate::decide::{self, Decision};
 use crate::model::observed::Observed;
-use crate::model::site::REMOTE;
+use crate::model::site::Place;
 pub use status::Progress;
 
 /// The interval of reconciles. No watch event marks a change at another site.
@@ -43,12 +43,11 @@ pub async fn step(cluster: &Cluster<'_>, observed: &Observed, decision: &Decisio
 async fn announce(cluster: &Cluster<'_>, observed: &Observed, decision: &Decision) -> bool {
     let Some(statement) = decide::sites::statement(cluster.service, observed, decision) else { return false };
     let mut calls = Vec::new();
-    // The places below `REMOTE` are the ordinals of the local pods.
-    for (ordinal, shown) in observed.sites.statements.range(..REMOTE) {
+    for (ordinal, shown) in observed.sites.local_statements() {
         if *shown == statement {
             continue;
         }
-        let Some(link) = observed.link(*ordinal) else { continue };
+        let Some(link) = observed.link(Place::Local(ordinal)) else { continue };
         let statement = statement.clone();
         calls.push(async move {
             if let Err(error) = replicas::announce(&link, statement).await {

@@ -14,7 +14,7 @@ use crate::decide::{Decision, Wait, sites};
 use crate::model::admin_key::AdminKey;
 use crate::model::observed::OVERDUE_AFTER;
 use crate::model::problem::Problem;
-use crate::model::site::{Site, site_of};
+use crate::model::site::{Place, Site, site_of};
 
 /// The result of a step.
 #[derive(Debug)]
@@ -60,11 +60,11 @@ impl Progress {
         // A site that is leaving and has no voters left is not needed any more.
         let is_missed = |site: &SiteStatus| !site.reachable && (site.voters > 0 || !site.leaving);
         let mut causes = Vec::new();
-        for (ListedSite { name, addresses }, places) in site.others() {
+        for (ListedSite { name, addresses }, key) in site.others() {
             if !draft.status.sites.iter().any(|summary| summary.name == *name && is_missed(summary)) {
                 continue;
             }
-            let has_rejected = draft.observed.sites.rejected.range(places).next().is_some();
+            let has_rejected = draft.observed.sites.rejected.iter().any(|pod| pod.is_at(key));
             if has_rejected {
                 causes.push(format!("site {name} and this one do not accept each other's certificates"));
             } else {
@@ -113,16 +113,16 @@ fn home<'a>(site: &'a Site, member: &'a Member) -> Option<&'a str> {
 
 /// Returns `status.sites`. The draft must already have its members.
 fn summaries(site: &Site, Draft { service, observed, status, .. }: &Draft<'_>) -> Vec<SiteStatus> {
-    let ready: Vec<usize> = service.recorded.iter().flat_map(|genesis| observed.ready_places(genesis)).collect();
+    let ready: Vec<Place> = service.recorded.iter().flat_map(|genesis| observed.ready_places(genesis)).collect();
     let primary = sites::primary(service, observed);
-    let summaries = site.all().map(|(ListedSite { name, .. }, places)| {
+    let summaries = site.all().map(|(ListedSite { name, .. }, key)| {
         let mut summary = SiteStatus::default();
         summary.name.clone_from(name);
-        summary.reachable = observed.everywhere().any(|(place, _)| places.contains(&place));
+        summary.reachable = observed.everywhere().any(|(place, _)| place.site() == key);
         let voters = status.members.iter().filter(|member| !member.standby && home(site, member) == Some(name));
         summary.voters = count(voters.count());
-        summary.ready_voters = count(ready.iter().filter(|place| places.contains(place)).count());
-        summary.leaving = sites::wanted(service, observed, places.clone()) == Some(0);
+        summary.ready_voters = count(ready.iter().filter(|place| place.site() == key).count());
+        summary.leaving = sites::wanted(service, observed, key) == Some(0);
         summary.primary = primary == Some(name);
         if *name == site.name
             && let AdminKey::Present(secret) = &observed.admin_key

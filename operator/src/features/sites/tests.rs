@@ -8,8 +8,13 @@ use crate::build;
 use crate::conditions::tests::{at, observed};
 use crate::conditions::{self, DEGRADED, READY, SITES_CONNECTED, SPREAD};
 use crate::model::observed::tls::{Contact, PodTls, TlsMode};
+use crate::model::site::RemotePod;
 use crate::model::validate::Service;
 use crate::model::validate::tests::{genesis, service};
+
+/// The pods of the other sites.
+const B: RemotePod = RemotePod { site: 1, ordinal: 0 };
+const C: RemotePod = RemotePod { site: 2, ordinal: 0 };
 
 fn site_a(more: &str) -> Service {
     let site = "{name: a, sites: [{name: a, addresses: ['a0.example:30400']}, {name: b, addresses: [b0.example]}, \
@@ -51,9 +56,9 @@ fn pod_is_exposed_only_while_it_requires_certificates() {
 #[test]
 fn unreachable_site_leaves_this_one_ready_and_degrades_it_after_a_minute() {
     let (mut service, mut observed) = (site_a(""), observed(3));
-    for (ordinal, place) in [(1, 200), (2, 300)] {
+    for (ordinal, pod) in [(1, B), (2, C)] {
         let replica = observed.pods.remove(&ordinal).unwrap().replica.unwrap();
-        observed.sites.replicas.insert(place, replica);
+        observed.sites.replicas.insert(pod, replica);
     }
     let mut reconcile = |observed: &Observed, second| -> Status {
         let progress = Progress { failure: None, now: at(second), recheck: STEADY };
@@ -64,7 +69,7 @@ fn unreachable_site_leaves_this_one_ready_and_degrades_it_after_a_minute() {
         [READY, SITES_CONNECTED, SPREAD, DEGRADED].map(|it| status.condition(it).unwrap().status == "True")
     };
     assert_eq!(holds(&reconcile(&observed, 0)), [true, true, true, false]);
-    observed.sites.replicas.remove(&300);
+    observed.sites.replicas.remove(&C);
     assert_eq!(holds(&reconcile(&observed, 10)), [true, false, true, false]);
     let status = reconcile(&observed, 71);
     assert_eq!(holds(&status), [true, false, true, true]);

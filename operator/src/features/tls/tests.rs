@@ -17,6 +17,7 @@ use crate::cluster::fake_api::{FakeApi, Reply};
 use crate::cluster::link::contact_pods;
 use crate::model::observed::Token;
 use crate::model::observed::tls::PodTls;
+use crate::model::site::Place;
 use crate::model::validate::tests::{byzantine, example, genesis};
 
 const OWN: &str = "{secrets: {replica: own, admin: own-admin}}";
@@ -362,7 +363,7 @@ fn pod_with_certificates_is_never_called_with_the_token() {
         let mut observed = running(1, mode(false, false), contact);
         (observed.token, observed.tls.admin) = (Token::Present("token".into()), admin);
         observed.addresses.insert(0, "127.0.0.1:7400".into());
-        observed.link(0).map(|link| link.certificates.is_some())
+        observed.link(Place::Local(0)).map(|link| link.certificates.is_some())
     };
     assert_eq!([link(Contact::Tls, Some(admin())), link(Contact::Unknown, Some(admin()))], [Some(true); 2]);
     assert_eq!([link(Contact::Unknown, None), link(Contact::Plaintext, None)], [None, Some(false)]);

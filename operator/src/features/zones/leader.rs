@@ -181,7 +181,8 @@ pub fn plan(
 }
 
 fn leader<'a>(service: &Service, observed: &'a Observed) -> Option<(usize, &'a Replica)> {
-    let ordinal = observed.leader(service.recorded.as_ref()?)?;
+    // Validation forbids a preferred zone together with `spec.site`, so the leader is local.
+    let ordinal = observed.leader(service.recorded.as_ref()?)?.local()?;
     Some((ordinal, observed.replica(ordinal)?))
 }
 

@@ -17,6 +17,7 @@ use crate::cluster::{replicas, report};
 use crate::conditions::{Draft, Report};
 use crate::model::node::Nodes;
 use crate::model::observed::Observed;
+use crate::model::site::Place;
 use crate::model::validate::Service;
 use leader::Plan;
 pub use leader::TransferBackoff;
@@ -64,7 +65,7 @@ pub async fn step(
         plan = leader::plan(service, observed, &nodes, backoff, now);
     }
     if let Some(Plan::Transfer { from, to, target }) = plan
-        && let Some(link) = observed.link(from)
+        && let Some(link) = observed.link(Place::Local(from))
     {
         let from = service.pod_name(from);
         let to = service.pod_name(to);

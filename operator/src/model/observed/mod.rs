@@ -22,6 +22,7 @@ use lockstep_types::{Configuration, Deployment, Genesis, NotReadyCode, ReplicaId
 use crate::model::admin_key::AdminKey;
 use crate::model::object::{Kind, Object, ObjectKey, controller};
 use crate::model::observed::proven::Facts;
+use crate::model::site::Place;
 use crate::model::stranded::{Outage, Stranded};
 pub use details::Details;
 
@@ -121,7 +122,7 @@ pub struct Pod {
     pub was_ready: bool,
     /// True if the pod has been ready without interruption for [`MIN_READY`].
     pub stable: bool,
-    /// The reason why the pod cannot run. The text has_live_pod the same while Kubernetes retries.
+    /// The reason why the pod cannot run. The text stays the same while Kubernetes retries.
     pub stuck: Option<String>,
     /// True if the scheduler currently finds no node for the pod.
     pub unschedulable: bool,
@@ -373,10 +374,17 @@ impl Observed {
         deleting_claims.map(|(ordinal, _)| *ordinal).collect()
     }
 
-    /// Returns the replica of this ordinal or remote place if it responded and its pod is not known to be terminating.
-    pub fn replica(&self, place: usize) -> Option<&Replica> {
-        let local = self.pods.get(&place).filter(|pod| !pod.terminating).and_then(|pod| pod.replica.as_ref());
-        local.or_else(|| self.sites.replicas.get(&place))
+    /// Returns the replica of this ordinal if it responded and its pod is not known to be terminating.
+    pub fn replica(&self, ordinal: usize) -> Option<&Replica> {
+        self.pods.get(&ordinal).filter(|pod| !pod.terminating).and_then(|pod| pod.replica.as_ref())
+    }
+
+    /// Like [`Observed::replica`], for a pod at any site.
+    pub fn replica_at(&self, place: Place) -> Option<&Replica> {
+        match place {
+            Place::Local(ordinal) => self.replica(ordinal),
+            Place::Remote(pod) => self.sites.replicas.get(&pod),
+        }
     }
 
     /// Returns true if the replica of this ordinal is retired. It responds but never becomes ready.
@@ -424,7 +432,12 @@ impl Observed {
 
     /// Returns true if the replica of this ordinal is a ready voter of the service.
     pub fn is_ready(&self, ordinal: usize, genesis: &Genesis) -> bool {
-        self.replica(ordinal).is_some_and(|replica| {
+        self.is_ready_at(Place::Local(ordinal), genesis)
+    }
+
+    /// Like [`Observed::is_ready`], for a pod at any site.
+    pub fn is_ready_at(&self, place: Place, genesis: &Genesis) -> bool {
+        self.replica_at(place).is_some_and(|replica| {
             replica.service == Some(genesis.service)
                 && replica.not_ready.is_none()
                 && self.members(genesis).configuration.voters().values().any(|id| *id == replica.id)
@@ -439,8 +452,9 @@ impl Observed {
 
     /// Returns the first of the replicas at all sites that are `eligible` to lead. A degraded one comes last, because
     /// it would take the transfer for an admin's choice and keep leading.
-    pub fn successor(&self, eligible: impl Fn(usize) -> bool) -> Option<(usize, &Replica)> {
-        self.everywhere().filter(|(place, _)| eligible(*place)).min_by_key(|(place, _)| self.is_degraded(*place))
+    pub fn successor(&self, eligible: impl Fn(Place) -> bool) -> Option<(Place, &Replica)> {
+        let is_degraded = |place: Place| place.local().is_some_and(|ordinal| self.is_degraded(ordinal));
+        self.everywhere().filter(|(place, _)| eligible(*place)).min_by_key(|(place, _)| is_degraded(*place))
     }
 
     /// Returns the number of ready voters at all sites.
@@ -468,7 +482,7 @@ impl Observed {
 
     /// Returns true if at most one voter is missing from the ready voters in pods other than `ordinal`.
     pub fn others_are_ready(&self, genesis: &Genesis, ordinal: usize) -> bool {
-        let ready = self.ready_places(genesis).filter(|other| *other != ordinal).count();
+        let ready = self.ready_places(genesis).filter(|other| *other != Place::Local(ordinal)).count();
         ready + 1 >= self.members(genesis).configuration.voters().len()
     }
 
@@ -478,11 +492,11 @@ impl Observed {
     }
 
     /// Returns the place of the leader with the highest view.
-    pub fn leader(&self, genesis: &Genesis) -> Option<usize> {
+    pub fn leader(&self, genesis: &Genesis) -> Option<Place> {
         self.everywhere()
             .filter(|(_, replica)| replica.is_leader && replica.service == Some(genesis.service))
             .max_by_key(|(_, replica)| replica.view)
-            .map(|(ordinal, _)| ordinal)
+            .map(|(place, _)| place)
     }
 
     /// Returns the pods that have an old template. Empty while the latest revision is unknown.

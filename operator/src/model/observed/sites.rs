@@ -1,45 +1,60 @@
 //! What is observed of a service's other sites, and which site a member belongs to.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use lockstep_client::SiteStatement;
 use lockstep_types::{Genesis, ReplicaId, ServiceId};
 
 use crate::model::observed::{Observed, Replica};
-use crate::model::site::{REMOTE, Site, site_of};
+use crate::model::site::{Place, RemotePod, Site, SiteKey, site_of};
 use crate::model::validate::Service;
 
-/// The responses that concern sites, by [place](crate::model::site). It is empty for a service in one cluster.
+/// The responses that concern sites. It is empty for a service in one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sites {
     /// The replicas of other sites that responded. Each identity appears once, and not also in a local pod.
-    pub replicas: BTreeMap<usize, Replica>,
+    pub replicas: BTreeMap<RemotePod, Replica>,
     /// Their client addresses.
-    pub addresses: BTreeMap<usize, String>,
-    /// The places at which TLS failed because of a certificate.
-    pub rejected: BTreeSet<usize>,
+    pub addresses: BTreeMap<RemotePod, String>,
+    /// The pods at which TLS failed because of a certificate.
+    pub rejected: BTreeSet<RemotePod>,
     /// The statements of the local and remote replicas that can hold one, even if it is still empty. The local ones
     /// were read first.
-    pub statements: BTreeMap<usize, SiteStatement>,
+    pub statements: BTreeMap<Place, SiteStatement>,
 }
 
 impl Sites {
-    /// Returns what the operator of these places has stated.
-    pub fn stated(&self, places: Range<usize>) -> impl Iterator<Item = &SiteStatement> {
-        let statements = self.statements.range(places).map(|(_, statement)| statement);
+    /// Returns the replicas of another site that responded.
+    pub fn replicas_at(&self, site: SiteKey) -> impl Iterator<Item = (&RemotePod, &Replica)> {
+        self.replicas.iter().filter(move |(pod, _)| pod.is_at(site))
+    }
+
+    /// Returns the statements that the local replicas show, even if they are still empty, with their ordinals.
+    pub fn local_statements(&self) -> impl Iterator<Item = (usize, &SiteStatement)> {
+        self.statements.iter().filter_map(|(place, statement)| Some((place.local()?, statement)))
+    }
+
+    /// Returns what operators have stated through the replicas at the places that are `selected`.
+    fn stated_where(&self, selected: impl Fn(Place) -> bool) -> impl Iterator<Item = &SiteStatement> {
+        let statements = self.statements.iter().filter(move |(place, _)| selected(**place));
+        let statements = statements.map(|(_, statement)| statement);
         // A replica shows a statement without a name until an operator has given it one.
         statements.filter(|statement| !statement.name.is_empty())
     }
 
+    /// Returns what the operator of this site has stated.
+    pub fn stated(&self, site: SiteKey) -> impl Iterator<Item = &SiteStatement> {
+        self.stated_where(move |place| place.site() == site)
+    }
+
     /// Returns the statement that the replica at this place shows, if its operator has given it one.
-    pub fn stated_at(&self, place: usize) -> Option<&SiteStatement> {
-        self.stated(place..place + 1).next()
+    pub fn stated_at(&self, place: Place) -> Option<&SiteStatement> {
+        self.stated_where(move |other| other == place).next()
     }
 
     /// Returns what the operators of all other sites have stated.
     pub fn stated_elsewhere(&self) -> impl Iterator<Item = &SiteStatement> {
-        self.stated(REMOTE..usize::MAX)
+        self.stated_where(|place| place.site() != SiteKey::Local)
     }
 
     /// Returns the service of a replica at another site.
@@ -50,8 +65,10 @@ impl Sites {
 
 impl Observed {
     /// Returns the replicas of all sites that responded, with their places. The local ones come first.
-    pub fn everywhere(&self) -> impl Iterator<Item = (usize, &Replica)> {
-        self.replicas().chain(self.sites.replicas.iter().map(|(place, replica)| (*place, replica)))
+    pub fn everywhere(&self) -> impl Iterator<Item = (Place, &Replica)> {
+        let local = self.replicas().map(|(ordinal, replica)| (Place::Local(ordinal), replica));
+        let remote = self.sites.replicas.iter().map(|(pod, replica)| (Place::Remote(*pod), replica));
+        local.chain(remote)
     }
 
     /// Returns the number of other sites that may lie. Each faulty one has at least one voter.
@@ -65,35 +82,32 @@ impl Observed {
     }
 
     /// Returns the place at which the replica `id` responded.
-    pub fn place_of(&self, id: ReplicaId) -> Option<usize> {
+    pub fn place_of(&self, id: ReplicaId) -> Option<Place> {
         self.everywhere().find(|(_, replica)| replica.id == id).map(|(place, _)| place)
     }
 
     /// Returns the places of the ready voters. The local ones come first.
-    pub fn ready_places(&self, genesis: &Genesis) -> impl Iterator<Item = usize> {
-        self.everywhere().map(|(place, _)| place).filter(|place| self.is_ready(*place, genesis))
+    pub fn ready_places(&self, genesis: &Genesis) -> impl Iterator<Item = Place> {
+        self.everywhere().map(|(place, _)| place).filter(|place| self.is_ready_at(*place, genesis))
     }
 
     /// Returns the number of ready voters in local pods.
     pub fn ready_here(&self, genesis: &Genesis) -> usize {
-        self.ready_places(genesis).filter(|place| *place < REMOTE).count()
+        self.ready_places(genesis).filter_map(Place::local).count()
     }
 
     /// Returns the local pod that should take a call which any replica accepts: the leader's, or else a ready one.
     pub fn contact(&self, genesis: &Genesis) -> Option<usize> {
         let leader = self.leader(genesis)?;
-        if leader < REMOTE {
-            return Some(leader);
-        }
-        self.ready_places(genesis).find(|place| *place < REMOTE)
+        leader.local().or_else(|| self.ready_places(genesis).find_map(Place::local))
     }
 
     /// Returns the name of the pod that runs the replica `id`, or else of the pod in which it was last seen.
     ///
     /// A site that has lost its resource learns from the others which members were its own.
     pub fn last_pod_name(&self, service: &Service, id: ReplicaId) -> Option<String> {
-        if let Some(place) = self.place_of(id).or_else(|| self.claim_of(id)) {
-            return Some(service.pod_name(place));
+        if let Some(place) = self.place_of(id).or_else(|| self.claim_of(id).map(Place::Local)) {
+            return Some(service.place_name(place));
         }
 
         let id = id.to_string();
@@ -119,7 +133,7 @@ impl Observed {
     fn pod_stated_by_others(&self, site: &Site, id: &str) -> Option<String> {
         let sites_that_state = |pod: &String| {
             let names_pod = |statement: &SiteStatement| statement.members.get(id) == Some(pod);
-            site.others().filter(|(_, places)| self.sites.stated(places.clone()).any(names_pod)).count()
+            site.others().filter(|(_, key)| self.sites.stated(*key).any(names_pod)).count()
         };
         let mut candidates = self.sites.stated_elsewhere().filter_map(|statement| statement.members.get(id));
         let qualified_pod = candidates.find(|pod| sites_that_state(pod) > self.liars_max())?;

@@ -17,7 +17,7 @@ use super::evidence;
 use crate::cluster::replicas;
 use crate::model::observed::proven::Facts;
 use crate::model::observed::{Diverged, Members, Observed, Replica};
-use crate::model::site::REMOTE;
+use crate::model::site::RemotePod;
 
 /// The blocks by which a voter may see a standby behind itself. Peers announce their heads only with each heartbeat, so
 /// this exceeds the lag that the standby itself may report.
@@ -43,7 +43,7 @@ pub fn establish(observed: &mut Observed, service: Option<(&Genesis, &Configurat
         // A replica controls its own probes, and could hold up a rollout by never staying ready for long.
         pod.stable |= facts.aged.contains(ordinal);
     }
-    sites.replicas = details.remote_reports.iter().map(|(place, report)| (*place, self_report(report))).collect();
+    sites.replicas = details.remote_reports.iter().map(|(pod, report)| (*pod, self_report(report))).collect();
 
     // The rest is filled in from what f+1 voters agree on.
     if let Some((genesis, configuration)) = service {
@@ -76,16 +76,15 @@ pub fn establish(observed: &mut Observed, service: Option<(&Genesis, &Configurat
 }
 
 /// Keeps the reports of at most f voters of each other site.
-fn keep_witnesses(remote: &mut BTreeMap<usize, StatusReport>, genesis: &Genesis, configuration: &Configuration) {
+fn keep_witnesses(remote: &mut BTreeMap<RemotePod, StatusReport>, genesis: &Genesis, configuration: &Configuration) {
     let mut voters_by_site = BTreeMap::<usize, usize>::new();
-    remote.retain(|place, StatusReport { status, .. }| {
+    remote.retain(|pod, StatusReport { status, .. }| {
         let is_voter =
             status.service == Some(genesis.service) && configuration.voters().values().any(|id| *id == status.replica);
         if !is_voter {
             return false;
         }
-        let site = place / REMOTE;
-        let voters = voters_by_site.entry(site).or_default();
+        let voters = voters_by_site.entry(pod.site).or_default();
         *voters += 1;
         *voters <= configuration.liars_max()
     });

@@ -75,7 +75,8 @@ fn check(example: &Service, model: &Model) -> Next {
             assert!(claims.iter().all(member), "{model:?}: {claims:?} hold no members");
         }
         Decision::Act(Action::HandOver { leader, to, .. }) => {
-            assert!(model.leader == Some(*leader) && model.is_ready_voter(&before, *to), "{model:?}: transfer to {to}");
+            let to = to.local().expect("a local successor");
+            assert!(model.leader == Some(*leader) && model.is_ready_voter(&before, to), "{model:?}: transfer to {to}");
         }
         Decision::Act(Action::ReplacePod { ordinal, by, .. }) => {
             let others = (0..model.instances.len())

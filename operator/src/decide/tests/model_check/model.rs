@@ -272,7 +272,7 @@ impl Model {
                     next.instances[*ordinal].disk.as_mut().expect("a claim").marked = true;
                 }
             }
-            Action::HandOver { to, .. } => next.leader = Some(*to),
+            Action::HandOver { to, .. } => next.leader = Some(to.local().expect("a local successor")),
             Action::ReplacePod { ordinal, .. } => next.stop(*ordinal),
             Action::ReplaceVolume { ordinal, .. } => {
                 next.instances[*ordinal].replacing = true;

@@ -186,7 +186,7 @@ fn site_states_the_service_before_it_records_its_genesis() {
     let (service, mut cluster) = site_b();
     cluster.pods.get_mut(&0).expect("a pod").replica = cluster_of_pods(&[(Fresh, true)]).replica(0).cloned();
     cluster.claims.get_mut(&0).expect("a claim").service = None;
-    cluster.sites.statements.get_mut(&0).expect("a statement").service.clear();
+    cluster.sites.statements.get_mut(&Place::Local(0)).expect("a statement").service.clear();
     assert_eq!(summary(&run_pods(&Service { recorded: None, ..service }, &cluster)), "wait WaitingForSites");
 }
 
@@ -251,9 +251,9 @@ fn site_b() -> (Service, Cluster) {
 
 type Edit = fn(&mut SiteStatement);
 
-/// The places of the other sites' pods.
-const A: usize = 100;
-const C: usize = 300;
+/// The pods of the other sites.
+const A: RemotePod = RemotePod { site: 0, ordinal: 0 };
+const C: RemotePod = RemotePod { site: 2, ordinal: 0 };
 
 #[test]
 fn disagreement_stops_a_replacement() {
@@ -265,7 +265,7 @@ fn disagreement_stops_a_replacement() {
     for (edit, expected) in edits {
         let (service, mut cluster) = site_b();
         cluster.pods.get_mut(&0).unwrap().replica = cluster_of_pods(&[(Empty, true)]).replica(0).cloned();
-        edit(cluster.sites.statements.get_mut(&C).unwrap());
+        edit(cluster.sites.statements.get_mut(&Place::Remote(C)).unwrap());
         let Decision::Refuse(refusal) = run_pods(&service, &cluster) else { panic!("{expected}") };
         assert!(refusal.describe(&service).starts_with(expected), "{refusal:?}");
     }
@@ -287,12 +287,12 @@ fn next_site_becomes_primary_and_the_budget_closes_while_one_is_unreachable() {
     assert_eq!((sites::primary(&service, &cluster), min_available(&service, &cluster)), (Some("a"), 0));
     assert_eq!(sites::settings_obstacle(&service, &cluster).as_deref(), Some("site a applies it"));
     cluster.sites.replicas.remove(&A);
-    cluster.sites.statements.remove(&A);
+    cluster.sites.statements.remove(&Place::Remote(A));
     assert_eq!((sites::primary(&service, &cluster), min_available(&service, &cluster)), (Some("b"), 1));
     assert_eq!(sites::settings_obstacle(&service, &cluster), None);
     assert_eq!(run_pods(&service, &cluster), Decision::Converged);
 
-    cluster.sites.statements.insert(C, SiteStatement::default());
+    cluster.sites.statements.insert(Place::Remote(C), SiteStatement::default());
     assert_eq!(sites::settings_obstacle(&service, &cluster).as_deref(), Some("too few sites have confirmed it"));
 }
 
@@ -300,7 +300,7 @@ fn next_site_becomes_primary_and_the_budget_closes_while_one_is_unreachable() {
 fn settings_wait_until_the_sites_agree() {
     let (mut service, mut cluster) = site_b();
     service.site.as_mut().unwrap().settings.insert("quota".into(), "7".into());
-    cluster.sites.statements.get_mut(&C).unwrap().settings.insert("quota".into(), "8".into());
+    cluster.sites.statements.get_mut(&Place::Remote(C)).unwrap().settings.insert("quota".into(), "8".into());
     let obstacle = sites::settings_obstacle(&service, &cluster).expect("an obstacle");
     assert!(obstacle.starts_with("site c has another spec.quota;"), "{obstacle}");
 }
@@ -315,7 +315,7 @@ fn removing_the_field_does_not_remove_the_members_of_other_sites() {
 
 #[test]
 fn voter_that_is_not_ready_gets_no_template_that_may_have_failed_elsewhere() {
-    let edits: [(usize, Edit, bool); 5] = [
+    let edits: [(RemotePod, Edit, bool); 5] = [
         (C, |_| {}, true),
         (C, |it| it.healing = true, true),
         (A, |it| it.healing = true, false),
@@ -329,9 +329,9 @@ fn voter_that_is_not_ready_gets_no_template_that_may_have_failed_elsewhere() {
         replica.not_ready = Some(NotReadyCode::NoLeader);
     }
     cluster.sites.replicas.values_mut().for_each(|replica| replica.not_ready = Some(NotReadyCode::NoLeader));
-    for (number, (place, edit, is_replaced)) in edits.into_iter().enumerate() {
+    for (number, (remote, edit, is_replaced)) in edits.into_iter().enumerate() {
         let mut cluster = cluster.clone();
-        edit(cluster.sites.statements.get_mut(&place).unwrap());
+        edit(cluster.sites.statements.get_mut(&Place::Remote(remote)).unwrap());
         assert_eq!(matches!(run_pods(&service, &cluster), Decision::Act(_)), is_replaced, "{number}");
     }
 }

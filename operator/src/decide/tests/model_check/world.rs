@@ -185,10 +185,10 @@ impl World {
     }
 
     /// Returns the site and the ordinal of a place in the numbering of `service`.
-    pub fn locate(service: &Service, place: usize) -> (usize, usize) {
+    pub fn locate(service: &Service, place: Place) -> (usize, usize) {
         let mut sites = service.site.iter().flat_map(Site::all);
-        let (listed, places) = sites.find(|(_, places)| places.contains(&place)).expect("a site");
-        (NAMES.iter().position(|name| *name == listed.name).expect("a name"), place - places.start)
+        let (listed, _) = sites.find(|(_, key)| *key == place.site()).expect("a site");
+        (NAMES.iter().position(|name| *name == listed.name).expect("a name"), place.ordinal_at_site())
     }
 
     /// Returns what the operator of a site observes.
@@ -231,14 +231,15 @@ impl World {
             let pod = cluster.pods.get_mut(&ordinal).expect("a pod");
             (pod.replica, pod.stable) = (Some(report(volume)), process.is_stable);
             pod.revision = if process.is_new == own.spec.is_new { "new" } else { "old" }.to_owned();
-            cluster.sites.statements.insert(ordinal, statements[process.statement].clone());
+            cluster.sites.statements.insert(Place::Local(ordinal), statements[process.statement].clone());
         }
-        for (place, _) in service.site.iter().flat_map(Site::remote_addresses) {
+        for (pod, _) in service.site.iter().flat_map(Site::remote_addresses) {
+            let place = Place::Remote(pod);
             let (other, ordinal) = World::locate(service, place);
             if let (Some(volume), Some(process)) = self.sites[other].pods[ordinal]
                 && self.are_connected(site, other)
             {
-                cluster.sites.replicas.insert(place, report(volume));
+                cluster.sites.replicas.insert(pod, report(volume));
                 cluster.sites.statements.insert(place, statements[process.statement].clone());
             }
         }
@@ -247,7 +248,7 @@ impl World {
 
     /// Carries out an action, which may have been chosen some steps ago.
     pub fn act(&mut self, service: &Service, site: usize, action: &Action) {
-        let is_leader = |world: &World, place: usize| {
+        let is_leader = |world: &World, place: Place| {
             world.leader(site).is_some_and(|leader| origin(leader) == World::locate(service, place))
         };
         let mut edit = |ordinals: &[usize], edit: fn(&mut Volume)| {
@@ -276,7 +277,7 @@ impl World {
                 }
             }
             Action::HandOver { leader, target, .. } => {
-                if is_leader(self, *leader) {
+                if is_leader(self, Place::Local(*leader)) {
                     self.favourite = Some(*target);
                 }
             }

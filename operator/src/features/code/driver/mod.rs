@@ -14,6 +14,7 @@ use crate::conditions::CODE_ACTIVE;
 use crate::decide::sites;
 use crate::model::code::{Source, Wanted};
 use crate::model::observed::Observed;
+use crate::model::site::Place;
 use crate::model::validate::Service;
 
 /// The delay of the first retry, and the interval at which a running attempt is checked.
@@ -92,7 +93,7 @@ impl Driver {
         }
 
         debug_assert!(self.task.is_none(), "the next step is planned only while no attempt is running");
-        let admin = reporter.and_then(|(ordinal, _)| Admin::new(service, observed, ordinal));
+        let admin = reporter.and_then(|(ordinal, _)| Admin::new(service, observed, Place::Local(ordinal)));
         let (Some(admin), Some((_, deployment))) = (admin, reporter) else {
             self.recheck = None;
             return Some(Progress::Unknown);
