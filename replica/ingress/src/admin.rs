@@ -58,10 +58,10 @@ impl<'a> Admin<'a> {
 
     /// Makes the leader raise the feature level to one that code needs, and returns whether it could.
     pub async fn raise_level(self, level: FeatureLevel, timeout: Duration) -> Result<bool, Status> {
-        // The leader raises the level only for a command that needs it. An empty answer needs `CLOCKS`, and an empty
-        // report needs `DEADLINES`.
+        // The leader raises the level only for a command that needs it. An empty answer needs `OUTBOX`, and an empty
+        // report needs `ATTEMPTS`.
         let empty =
-            if level > FeatureLevel::CLOCKS { Control::Report(Vec::new()) } else { Control::Answer(Vec::new()) };
+            if level > FeatureLevel::OUTBOX { Control::Report(Vec::new()) } else { Control::Answer(Vec::new()) };
         let without_effect = Operation::Command(Caller::ADMIN.wrap(empty.encode()));
         let outcome = self.0.submit(&self.0.account, without_effect, timeout, None).await.map_err(status)?;
         Ok(!matches!(outcome, Outcome::Invalid { .. }))

@@ -188,7 +188,7 @@ pub trait Instance {
 
     /// Returns the feature level from which the code can be activated.
     fn required_level(&self) -> FeatureLevel {
-        if self.is_application() { FeatureLevel::CLOCKS } else { FeatureLevel::BASE }
+        if self.is_application() { FeatureLevel::APPLICATIONS } else { FeatureLevel::BASE }
     }
 
     /// Names the caller of the requests and queries that follow. It is anonymous at first.

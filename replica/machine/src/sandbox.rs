@@ -152,7 +152,7 @@ impl Sandbox {
     pub fn call_as(&mut self, caller: &Caller, request: impl Into<Bytes>) -> Result<Bytes, Failure> {
         let command = Command::Plain { body: request.into() }.encode();
         // Below that level, a leader leaves the caller out too.
-        let has_callers = self.executor.feature_level() >= FeatureLevel::CLOCKS;
+        let has_callers = self.executor.feature_level() >= FeatureLevel::CALLERS;
         self.encoded_command(if has_callers { caller.wrap(command) } else { command })
     }
 
@@ -220,7 +220,7 @@ impl Sandbox {
 
     /// Raises the feature level to the one that applications need, unless the service has it.
     pub fn allow_applications(&mut self) {
-        self.raise_level(FeatureLevel::CLOCKS);
+        self.raise_level(FeatureLevel::APPLICATIONS);
     }
 
     /// Raises the feature level, unless the service has this one.

@@ -39,12 +39,16 @@ const COUNCIL: u8 = 9;
 /// Returns the feature level that a service needs for an encoded change or inquiry.
 pub fn required_level(request: &[u8]) -> FeatureLevel {
     match request {
-        [CONTROL, REPORT | TRUST_GATEWAY | SET_RETENTION | SET_COUNCIL | PASS, ..]
-        | [INQUIRY, HISTORY | GATEWAYS | SEQUENCE | COUNCIL, ..] => FeatureLevel::DEADLINES,
-        [INQUIRY, INSPECT, INDEXES | SEARCH | SCHEDULES, ..] => FeatureLevel::DEADLINES,
+        [CONTROL, REPORT, ..] | [INQUIRY, HISTORY, ..] => FeatureLevel::ATTEMPTS,
+        [CONTROL, TRUST_GATEWAY, ..] | [INQUIRY, GATEWAYS, ..] => FeatureLevel::VISITORS,
+        [CONTROL, SET_RETENTION, ..] => FeatureLevel::RETENTION,
+        [CONTROL, SET_COUNCIL | PASS, ..] | [INQUIRY, COUNCIL, ..] => FeatureLevel::COUNCILS,
+        [INQUIRY, SEQUENCE, ..] => FeatureLevel::LIVE_QUERIES,
+        [INQUIRY, INSPECT, INDEXES | SEARCH, ..] => FeatureLevel::INDEXES,
+        [INQUIRY, INSPECT, SCHEDULES, ..] => FeatureLevel::SCHEDULES,
         // The kind of a repair follows its nonce.
-        [CONTROL, REPAIR, rest @ ..] if rest.get(16) == Some(&CANCEL_SCHEDULES) => FeatureLevel::DEADLINES,
-        _ => FeatureLevel::CLOCKS,
+        [CONTROL, REPAIR, rest @ ..] if rest.get(16) == Some(&CANCEL_SCHEDULES) => FeatureLevel::SCHEDULES,
+        _ => FeatureLevel::APPLICATIONS,
     }
 }
 

@@ -7,6 +7,10 @@ use core::fmt;
 ///
 /// A leader raises it with [`Command::SetFeatureLevel`](crate::Command) once every member supports the new level. Until
 /// then, a replica treats the commands of that level as malformed, exactly as an older release does.
+///
+/// A level bundles unrelated capabilities, and its own constant is named after only one of them. The others have
+/// aliases, so that a check says what it guards: `level >= FeatureLevel::INDEXES`. Code that means a level as such,
+/// like a table of levels, uses the level's own constant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FeatureLevel(u16);
 
@@ -31,6 +35,65 @@ impl FeatureLevel {
     pub const DEADLINES: FeatureLevel = FeatureLevel(6);
     /// The highest level that this release supports.
     pub const LATEST: FeatureLevel = FeatureLevel::DEADLINES;
+
+    // Capabilities of level 2.
+
+    /// The service clock, which a crash service's leader advances with a tick in its blocks.
+    pub const SERVICE_CLOCK: FeatureLevel = FeatureLevel::MACHINES;
+
+    // Capabilities of level 5. `CLOCKS` itself stands for the clock readings of peers and for Byzantine ticks.
+
+    /// Code that can see its callers, send messages and run backfills, and the requests that control and inspect it.
+    pub const APPLICATIONS: FeatureLevel = FeatureLevel::CLOCKS;
+    /// Commands that name their caller.
+    pub const CALLERS: FeatureLevel = FeatureLevel::CLOCKS;
+    /// Messages to destinations, and their answers.
+    pub const OUTBOX: FeatureLevel = FeatureLevel::CLOCKS;
+    /// Messages from other services, whose results outlast their idempotency keys.
+    pub const INBOX: FeatureLevel = FeatureLevel::CLOCKS;
+    /// A timer whose handler keeps failing is retried at growing intervals.
+    pub const TIMER_BACKOFF: FeatureLevel = FeatureLevel::CLOCKS;
+    /// The table of idempotency keys can grow beyond its fixed size, as far as the voters' capacity allows.
+    pub const MORE_KEYS: FeatureLevel = FeatureLevel::CLOCKS;
+    /// Imports that skip revisions and event numbers.
+    pub const RENUMBERING: FeatureLevel = FeatureLevel::CLOCKS;
+    /// The probes with which peers measure their links and report their health.
+    pub const PROBES: FeatureLevel = FeatureLevel::CLOCKS;
+    /// In the Byzantine model, replayed frames cannot use up a block's budgets or reopen old sessions.
+    pub const REPLAY_PROTECTION: FeatureLevel = FeatureLevel::CLOCKS;
+    /// The users and roles of etcd's API.
+    pub const ETCD_USERS: FeatureLevel = FeatureLevel::CLOCKS;
+    /// Higher limits for the operations of an etcd transaction, and for the keys that it examines or deletes.
+    pub const ETCD_LARGE_REQUESTS: FeatureLevel = FeatureLevel::CLOCKS;
+    /// The TTLs of etcd's leases restart after an election.
+    pub const ETCD_TTL_RESTART: FeatureLevel = FeatureLevel::CLOCKS;
+
+    // Capabilities of level 6.
+
+    /// The outbox records the attempts to deliver each message, and passes the answers on in order. The deadlines of
+    /// messages depend on these records.
+    pub const ATTEMPTS: FeatureLevel = FeatureLevel::DEADLINES;
+    /// Clients get shares of the session table and of the idempotency keys, so that one cannot fill them for all.
+    pub const SHARES: FeatureLevel = FeatureLevel::DEADLINES;
+    /// Retention periods for idempotency keys and events, which may also use the spare quota.
+    pub const RETENTION: FeatureLevel = FeatureLevel::DEADLINES;
+    /// Only the quota bounds the number of timers.
+    pub const UNLIMITED_TIMERS: FeatureLevel = FeatureLevel::DEADLINES;
+    /// Indexes over a machine's values.
+    pub const INDEXES: FeatureLevel = FeatureLevel::DEADLINES;
+    /// Schedules, which call the handler of timers at times of day.
+    pub const SCHEDULES: FeatureLevel = FeatureLevel::DEADLINES;
+    /// Users and guests as callers, the routes that are open to them, and the gateways that vouch for them.
+    pub const VISITORS: FeatureLevel = FeatureLevel::DEADLINES;
+    /// A council, whose keys jointly approve the changes to a Byzantine service.
+    pub const COUNCILS: FeatureLevel = FeatureLevel::DEADLINES;
+    /// The inquiry for the number of the last call, which tells when a live query may have a new result.
+    pub const LIVE_QUERIES: FeatureLevel = FeatureLevel::DEADLINES;
+    /// An activation with tight limits checks that the code can start under them.
+    pub const START_CHECK: FeatureLevel = FeatureLevel::DEADLINES;
+    /// States that outgrow the memory: a block's large writes have a memory limit, and the interval between a
+    /// Byzantine service's snapshots grows with the state.
+    pub const LARGE_STATES: FeatureLevel = FeatureLevel::DEADLINES;
 
     /// Returns the level with this number.
     pub const fn new(level: u16) -> Self {

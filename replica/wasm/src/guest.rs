@@ -149,7 +149,7 @@ impl Guest {
                 let host = store.data();
                 let start =
                     Start { limits, steps: steps + host.steps, is_silent: steps == 0, memory_left: host.memory_left() };
-                let sees_last_response = program.world.level >= FeatureLevel::DEADLINES;
+                let sees_last_response = program.world.level >= FeatureLevel::ATTEMPTS;
                 Ok(Guest { store, exports, start, budget: limits.steps, is_interrupted: false, sees_last_response })
             }
             Err(error) if error.is::<Failure>() || error.is::<Trap>() || error.is::<WasmBacktrace>() => {

@@ -36,7 +36,7 @@ impl World {
 
     /// Returns whether its components are [applications](lockstep_machine::Instance::is_application).
     pub fn is_application(&self) -> bool {
-        self.level >= FeatureLevel::CLOCKS
+        self.level >= FeatureLevel::APPLICATIONS
     }
 }
 

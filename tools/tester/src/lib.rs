@@ -154,8 +154,8 @@ fn run(machine: Arc<dyn StateMachine>, code: &Code, requests: &Requests, options
     let mut blank = probe.sandbox();
     // Attempts are recorded from the start, because an upgrade would otherwise make every open message uncertain.
     let needs_attempts = |line: &Line| matches!(&line.action, Action::Answer(it) if it.kind != AnswerKind::Final);
-    if probe.required_level(code)? >= FeatureLevel::DEADLINES || requests.lines().iter().any(needs_attempts) {
-        blank.raise_level(FeatureLevel::DEADLINES);
+    if probe.required_level(code)? >= FeatureLevel::ATTEMPTS || requests.lines().iter().any(needs_attempts) {
+        blank.raise_level(FeatureLevel::ATTEMPTS);
     }
     let empty = reference::upload(&probe, blank.clone(), code, &options.declaration)?;
     let seeds = match options.seeds {

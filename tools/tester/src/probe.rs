@@ -381,7 +381,7 @@ impl Probed {
 
 impl Instance for Probed {
     fn is_application(&self) -> bool {
-        self.level >= FeatureLevel::CLOCKS
+        self.level >= FeatureLevel::APPLICATIONS
     }
 
     fn required_level(&self) -> FeatureLevel {

@@ -79,7 +79,7 @@ pub(crate) fn upload(
         sandbox.command(chunk).map_err(|_| Error::InvalidCode)?;
     }
     let level = probe.required_level(code)?;
-    if level >= FeatureLevel::CLOCKS {
+    if level >= FeatureLevel::OUTBOX {
         sandbox.raise_level(level);
         sandbox.control(&Control::Declare(declaration.clone())).expect("an admin may declare destinations");
     }
@@ -140,7 +140,7 @@ impl<'a> Reference<'a> {
             return Ok(());
         }
         // Below that level, a leader leaves the caller out too.
-        let has_callers = self.end.executor().feature_level() >= FeatureLevel::CLOCKS;
+        let has_callers = self.end.executor().feature_level() >= FeatureLevel::CALLERS;
         let request =
             Request { caller: if has_callers { line.caller.clone() } else { Caller::ANONYMOUS }, body: body.clone() };
         self.execute(

@@ -69,7 +69,7 @@ impl Staller {
 }
 
 fn records_attempts(sandbox: &Sandbox) -> bool {
-    sandbox.executor().feature_level() >= FeatureLevel::DEADLINES
+    sandbox.executor().feature_level() >= FeatureLevel::ATTEMPTS
 }
 
 /// The service refuses the number 0, and names the last attempt unless the message is stopped.

@@ -173,7 +173,7 @@ impl<D: Disk> Engine<D> {
 
     fn on_peer_connected(&mut self, now: Moment, peer: Slot, supported: FeatureLevel) {
         self.features.on_peer_connected(peer, supported);
-        if supported < FeatureLevel::CLOCKS {
+        if supported < FeatureLevel::PROBES {
             // Such a release sends no probes.
             self.links.close(peer);
         }

@@ -118,7 +118,7 @@ impl Requests {
     }
 
     pub fn on_peer_connected(&mut self, peer: Slot, supported: FeatureLevel) {
-        if supported < FeatureLevel::CLOCKS {
+        if supported < FeatureLevel::CALLERS {
             self.older_peers.insert(peer);
         } else {
             self.older_peers.remove(&peer);
@@ -127,7 +127,7 @@ impl Requests {
 
     /// Notes the service's feature level. No older release can lead a service that has callers.
     pub fn observe_level(&mut self, level: FeatureLevel) {
-        if level >= FeatureLevel::CLOCKS && !self.older_peers.is_empty() {
+        if level >= FeatureLevel::CALLERS && !self.older_peers.is_empty() {
             self.older_peers.clear();
         }
     }

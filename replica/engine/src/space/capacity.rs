@@ -43,7 +43,7 @@ impl ReplicaCapacity {
         let by_memory = memory.saturating_mul(STATE_PER_MEMORY_BYTE);
         let state_bytes = by_disk.min(by_memory);
 
-        // With large writes, the table's size depends on the memory alone: `ceiling_below_level_6` reads it from there.
+        // With large writes, the table's size depends on the memory alone: `memory_ceiling` reads it from there.
         let mut table_bytes = memory / MEMORY_PER_TABLE_BYTE;
         if !has_large_writes {
             table_bytes = table_bytes.min(disk / 12).min(TABLE_BYTES_MAX);
@@ -54,13 +54,14 @@ impl ReplicaCapacity {
         }
     }
 
-    /// Returns the size at which a state must stop until its service has feature level 6, once it is near that size.
-    /// Below that level, one request of a machine with large writes can hold the whole state in memory.
-    pub(super) fn ceiling_below_level_6(&self, state: &Summary) -> Option<u64> {
+    /// Returns the size at which a state must stop, once it is near that size. The ceiling applies below
+    /// [`FeatureLevel::LARGE_STATES`], where one request of a machine with large writes can hold the whole state in
+    /// memory.
+    pub(super) fn memory_ceiling(&self, state: &Summary) -> Option<u64> {
         let memory = self.table_bytes.saturating_mul(MEMORY_PER_TABLE_BYTE);
-        let is_below_level_6 = state.level < FeatureLevel::DEADLINES;
+        let must_fit_in_memory = state.level < FeatureLevel::LARGE_STATES;
         let is_near_ceiling = state.stats.state_bytes >= memory / 4;
-        (is_below_level_6 && is_near_ceiling).then_some(memory / 3)
+        (must_fit_in_memory && is_near_ceiling).then_some(memory / 3)
     }
 
     pub(super) fn min(self, other: Self) -> Self {
@@ -76,7 +77,7 @@ impl ReplicaCapacity {
         let is_state_near = expected_bytes >= self.state_bytes / 2;
         let larger_table = state.stats.key_bytes.max(state.stats.reply_bytes);
         let is_small_table_near = self.table_bytes < TABLE_BYTES_USUAL && larger_table >= self.table_bytes / 2;
-        let are_keys_near = state.level >= FeatureLevel::CLOCKS && state.stats.key_bytes >= TABLE_BYTES_USUAL / 2;
+        let are_keys_near = state.level >= FeatureLevel::MORE_KEYS && state.stats.key_bytes >= TABLE_BYTES_USUAL / 2;
         is_state_near || is_small_table_near || are_keys_near
     }
 

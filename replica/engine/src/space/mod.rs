@@ -155,8 +155,8 @@ pub(crate) struct Plan {
     pub capacity: Option<Capacity>,
     /// Whether a voter waits for a snapshot.
     pub snapshot: bool,
-    /// Whether the state cannot grow much further without feature level 6.
-    pub needs_level_6: bool,
+    /// Whether the state cannot grow much further without [`FeatureLevel::LARGE_STATES`].
+    pub needs_large_states: bool,
 }
 
 /// The space component.
@@ -296,7 +296,7 @@ impl Space {
         state: &Summary,
         queued_bytes: u64,
         supports_quotas: impl Fn() -> bool,
-        has_level_6: impl Fn(Slot) -> bool,
+        supports_large_states: impl Fn(Slot) -> bool,
         consensus: &impl ConsensusView,
     ) -> Plan {
         self.has_events = false;
@@ -327,12 +327,12 @@ impl Space {
         self.held_since = if admission == Admission::Hold { self.held_since.or(Some(now)) } else { None };
 
         // Older releases report a smaller table size. Using it would raise the level early, and so prevent a rollback.
-        let current = self.reports.iter().filter(|(voter, _)| state.has_large_writes && has_level_6(**voter));
-        let ceiling = current.filter_map(|(_, (_, report))| report.capacity.ceiling_below_level_6(state)).min();
+        let current = self.reports.iter().filter(|(voter, _)| state.has_large_writes && supports_large_states(**voter));
+        let ceiling = current.filter_map(|(_, (_, report))| report.capacity.memory_ceiling(state)).min();
         let disk_low = level > DiskLevel::Normal;
         let changed = self.changed_capacity(state, queued_bytes, ceiling, disk_low, consensus);
         let capacity = if changed.is_some() && supports_quotas() { changed } else { None };
-        Plan { admission, capacity, snapshot, needs_level_6: ceiling.is_some() }
+        Plan { admission, capacity, snapshot, needs_large_states: ceiling.is_some() }
     }
 
     /// Returns the capacity that the log should have, if it needs one and has another or none. `ceiling` limits the

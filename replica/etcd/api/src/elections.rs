@@ -34,7 +34,7 @@ async fn announce(call: &Call) -> Result<(), Status> {
     call.barrier().await?;
     let is_needed = |state: &Executor| {
         View::Live(state.store()).lease_count() > 0
-            && state.feature_level() >= FeatureLevel::CLOCKS
+            && state.feature_level() >= FeatureLevel::ETCD_TTL_RESTART
             && !state.import_state().is_running()
     };
     if call.api.ingress.inspect(is_needed).await?.ok_or_else(|| Status::unavailable("the state is being rebuilt"))? {

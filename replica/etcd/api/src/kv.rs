@@ -86,7 +86,7 @@ impl Call {
             }
             // The failure makes the leader raise the feature level, at which the request may succeed.
             Err(Error::TooManyKeys | Error::TooManyOperations | Error::UnknownRequest)
-                if level < FeatureLevel::CLOCKS =>
+                if level < FeatureLevel::ETCD_LARGE_REQUESTS.max(FeatureLevel::ETCD_USERS) =>
             {
                 Ok(Box::pin(self.write_once(body, self.timeout)).await??)
             }

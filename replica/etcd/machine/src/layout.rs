@@ -260,7 +260,11 @@ pub(crate) fn is_valid(key: &[u8], mut value: &[u8]) -> bool {
 
 /// Returns the feature level that an entry needs.
 pub(crate) fn level_of(key: &[u8]) -> FeatureLevel {
-    if matches!(key.first(), Some(&(ELECTED | ROLE..=USER))) { FeatureLevel::CLOCKS } else { FeatureLevel::BASE }
+    match key.first() {
+        Some(&ELECTED) => FeatureLevel::ETCD_TTL_RESTART,
+        Some(&(ROLE..=USER)) => FeatureLevel::ETCD_USERS,
+        _ => FeatureLevel::BASE,
+    }
 }
 
 pub(crate) fn fixed_numbers<const N: usize>(bytes: &[u8]) -> Option<[i64; N]> {

@@ -88,14 +88,19 @@ struct EtcdInstance {
 
 impl Instance for EtcdInstance {
     fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
-        let (is_new, (guard, request)) = (is_reserved(request), Guard::split(request));
+        let is_reserved = is_reserved(request);
+        let (guard, request) = Guard::split(request);
         let request = Request::decode(request).ok_or_else(|| Failure::rejected(FOREIGN_REQUEST))?;
-        // Leases need the level before an election, because a member may be down from then on.
-        if is_new || matches!(request, Request::Grant { .. } | Request::KeepAlive { .. }) {
-            self.wanted_level = FeatureLevel::CLOCKS;
-        }
-        if is_new && context.level < FeatureLevel::CLOCKS {
-            return Err(Failure::rejected(FOREIGN_REQUEST));
+        if is_reserved {
+            let is_election = matches!(request, Request::Elected);
+            let required = if is_election { FeatureLevel::ETCD_TTL_RESTART } else { FeatureLevel::ETCD_USERS };
+            self.wanted_level = required;
+            if context.level < required {
+                return Err(Failure::rejected(FOREIGN_REQUEST));
+            }
+        } else if matches!(request, Request::Grant { .. } | Request::KeepAlive { .. }) {
+            // Leases need the level before an election, because a member may be down from then on.
+            self.wanted_level = FeatureLevel::ETCD_TTL_RESTART;
         }
         if request.is_guarded() {
             self.admit(guard, transaction.store())?;
@@ -157,7 +162,8 @@ impl EtcdInstance {
 
     fn begin<'a>(&self, context: &Context, transaction: &'a mut Transaction) -> Revision<'a> {
         transaction.lift_write_limit();
-        let deletes_max = if context.level >= FeatureLevel::CLOCKS { DELETES_MAX } else { EARLIER_MAXIMA.0 };
+        let deletes_max =
+            if context.level >= FeatureLevel::ETCD_LARGE_REQUESTS { DELETES_MAX } else { EARLIER_MAXIMA.0 };
         Revision::begin(transaction, deletes_max, self.held_bytes)
     }
 
@@ -185,13 +191,14 @@ impl EtcdInstance {
         request: &Request,
         transaction: &mut Transaction,
     ) -> Result<Receipt, Failure> {
-        let examined_max = if context.level >= FeatureLevel::CLOCKS { EXAMINED_MAX } else { EARLIER_MAXIMA.1 };
+        let examined_max =
+            if context.level >= FeatureLevel::ETCD_LARGE_REQUESTS { EXAMINED_MAX } else { EARLIER_MAXIMA.1 };
         let mut revision = self.begin(context, transaction);
         let mut receipt = Receipt { height: context.height, base: revision.head.revision, ..Receipt::default() };
         let mut budget = Budget { entries: examined_max, bytes: VALUE_BYTES_MAX };
         let adds_data = run(context, request, &mut revision, &mut receipt, &mut budget);
         if matches!(adds_data.as_ref().err().and_then(Error::of), Some(Error::TooManyKeys | Error::TooManyOperations)) {
-            self.wanted_level = FeatureLevel::CLOCKS;
+            self.wanted_level = FeatureLevel::ETCD_LARGE_REQUESTS;
         }
         self.steps += (examined_max - budget.entries) * EXAMINE_STEPS
             + (VALUE_BYTES_MAX - budget.bytes) as u64 / 16
@@ -216,7 +223,7 @@ fn run(
 ) -> Result<bool, Failure> {
     match *request {
         Request::Operation(ref operation) => {
-            let is_earlier = context.level < FeatureLevel::CLOCKS;
+            let is_earlier = context.level < FeatureLevel::ETCD_LARGE_REQUESTS;
             validate(operation, if is_earlier { TXN_OPERATIONS_MAX } else { TXN_TOTAL_MAX })?;
             return run_operation(operation, revision, receipt, budget);
         }

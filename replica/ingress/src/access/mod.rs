@@ -162,7 +162,7 @@ impl Access {
     #[inline]
     pub(super) fn attribute(&self, ingress: &Ingress, account: &Account, operation: Operation) -> Operation {
         let needs_source = matches!(&operation, Operation::Command(command) if Source::matters_for(command))
-            && ingress.running().is_some_and(|running| running.feature_level() >= FeatureLevel::DEADLINES);
+            && ingress.running().is_some_and(|running| running.feature_level() >= FeatureLevel::SHARES);
         match self.with_caller(operation) {
             Operation::Command(command) if needs_source => Operation::Command(self.source(account).wrap(&command)),
             operation => operation,

@@ -28,7 +28,7 @@ impl Executor {
 
     /// Returns the feature level that the service's workload calls for.
     pub fn wanted_level(&self) -> FeatureLevel {
-        if self.system.keys_need_space() { self.missed_level.max(FeatureLevel::CLOCKS) } else { self.missed_level }
+        if self.system.keys_need_space() { self.missed_level.max(FeatureLevel::MORE_KEYS) } else { self.missed_level }
     }
 
     /// Forgets what the calls so far have missed. A failure that is only replayed is no reason to rule out a rollback.
@@ -38,12 +38,12 @@ impl Executor {
 
     /// Asks for shares of the session table once a client has lost its session while the table is at least half full.
     pub(super) fn note_lost_sessions(&mut self, verdicts: &[Verdict]) {
-        if self.system.level() >= FeatureLevel::DEADLINES {
+        if self.system.level() >= FeatureLevel::SHARES {
             return;
         }
         let is_half_full = self.sessions.percent_used(self.quota().table_bytes()) >= 50;
         if is_half_full && verdicts.iter().any(|verdict| matches!(verdict, Verdict::Decided(Outcome::Evicted))) {
-            self.missed_level = FeatureLevel::DEADLINES;
+            self.missed_level = FeatureLevel::SHARES;
         }
     }
 
@@ -52,13 +52,12 @@ impl Executor {
         if let Some(instance) = instance {
             self.missed_level = self.missed_level.max(instance.wanted_level());
         }
-        // From this level on, failing timers back off.
         if !tally.failed_timers.is_empty() {
-            self.missed_level = self.missed_level.max(FeatureLevel::CLOCKS);
+            self.missed_level = self.missed_level.max(FeatureLevel::TIMER_BACKOFF);
         }
-        // From this level on, a full table of keys has a reserve, and only the quota bounds the timers.
+        // The full table is that of the keys, which has a reserve with shares, or that of the timers.
         if tally.met_full_table {
-            self.missed_level = self.missed_level.max(FeatureLevel::DEADLINES);
+            self.missed_level = self.missed_level.max(FeatureLevel::SHARES).max(FeatureLevel::UNLIMITED_TIMERS);
         }
     }
 }

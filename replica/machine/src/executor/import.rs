@@ -93,7 +93,7 @@ impl Run<'_> {
             return Err(ImportRefusal::OtherMachine { machine: self.machine_name.to_owned() });
         }
         let decoded = ExportedRegisters::decode(registers).map_err(|_| ImportRefusal::Malformed)?;
-        let is_too_new = decoded.renumbers && self.system.level() < FeatureLevel::CLOCKS;
+        let is_too_new = decoded.renumbers && self.system.level() < FeatureLevel::RENUMBERING;
         let has_unusable_code = !self.runs_code && decoded.deployment != Deployment::default();
         if is_too_new || has_unusable_code {
             return Err(ImportRefusal::Malformed);

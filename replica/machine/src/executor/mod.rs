@@ -425,7 +425,7 @@ impl Executor {
 
         // The transaction owns the store until the end of the block.
         let mut transaction = Transaction::open(std::mem::take(&mut self.store));
-        let bounds_memory = self.system.level() >= FeatureLevel::DEADLINES;
+        let bounds_memory = self.system.level() >= FeatureLevel::LARGE_STATES;
         transaction.block_memory = if bounds_memory { self.quota().block_memory(state_bytes) } else { None };
         let mut run = Run {
             instances,

@@ -64,7 +64,7 @@ impl Run<'_> {
         index: usize,
         reads: &mut Reads<'a>,
     ) -> Outcome {
-        let has_own_budget = self.system.level() >= FeatureLevel::CLOCKS;
+        let has_own_budget = self.system.level() >= FeatureLevel::REPLAY_PROTECTION;
         if has_own_budget {
             if !reads.used.is_half_of_a_block() {
                 return self.serve(read, &mut reads.used);

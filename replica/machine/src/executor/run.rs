@@ -236,7 +236,7 @@ impl Run<'_> {
     /// Checks that the machine may get a request from the current caller. Below feature level 6, there are no visitors.
     #[inline]
     pub(super) fn admit(&self, kind: Kind, request: &[u8]) -> Result<(), Failure> {
-        let is_checked = self.runs_code && self.system.level() >= FeatureLevel::DEADLINES;
+        let is_checked = self.runs_code && self.system.level() >= FeatureLevel::VISITORS;
         if is_checked { self.system.openings.admit(&self.caller, kind, request) } else { Ok(()) }
     }
 
@@ -334,7 +334,7 @@ impl Run<'_> {
         }
 
         // Under tight limits, the code may be unable even to start.
-        let are_tight = self.system.level() >= FeatureLevel::DEADLINES && limits.are_tight(deployment.limits);
+        let are_tight = self.system.level() >= FeatureLevel::START_CHECK && limits.are_tight(deployment.limits);
         let (_, mut incoming) = self.instances.incoming.swap_remove(position);
         if are_tight {
             let checked = incoming.check_limits(&self.context);
@@ -416,7 +416,7 @@ impl Run<'_> {
         let write_bytes_max =
             if is_migration { Transaction::MIGRATION_BYTES_MAX } else { Transaction::WRITE_BYTES_MAX };
         self.transaction.begin(write_bytes_max);
-        let may_declare_indexes = is_migration && self.system.level() >= FeatureLevel::DEADLINES;
+        let may_declare_indexes = is_migration && self.system.level() >= FeatureLevel::INDEXES;
         if self.system.has_indexes() || may_declare_indexes {
             self.transaction.store_mut().indexes = Some(self.system.lend_indexes(phase));
         }

@@ -129,7 +129,7 @@ impl Executor {
 
         // Filter the requests. Replies from the session table count against their limit either at once, or afterwards
         // in the order of their freshness.
-        let prefers_fresh = self.system.level() >= FeatureLevel::CLOCKS;
+        let prefers_fresh = self.system.level() >= FeatureLevel::REPLAY_PROTECTION;
         let mut repeated_bytes = 0;
         let mut retries = Vec::new();
         for (frame, seen) in &frames {
@@ -139,7 +139,7 @@ impl Executor {
             let signer_role =
                 if signer_authority.client == Some(ADMIN) { CallerRole::Admin } else { CallerRole::Write };
             let may_vouch = signer_name.is_some()
-                && self.system.level() >= FeatureLevel::DEADLINES
+                && self.system.level() >= FeatureLevel::VISITORS
                 && (signer_role == CallerRole::Admin || self.system.is_gateway(key));
 
             for request in &frame.requests {
@@ -171,7 +171,7 @@ impl Executor {
                 if is_step || decoded.is_err() {
                     // Members may read what only an admin may. A built-in machine has callers for nothing else.
                     let is_admin = is_step || (Inquiry::matches(request) && self.system.is_council_member(key));
-                    let has_caller = signer_name.is_some() || self.system.level() >= FeatureLevel::DEADLINES;
+                    let has_caller = signer_name.is_some() || self.system.level() >= FeatureLevel::COUNCILS;
                     let role = if !has_caller {
                         CallerRole::Anonymous
                     } else if is_admin {
@@ -383,14 +383,14 @@ impl Executor {
         // A session stands in for a connection, such as that of one gateway among several with the same key.
         let connection = session.map_or(0, |id| (id.height.get() as u32).rotate_left(16) ^ id.index);
         let source = Source { client: batch.callers.vouched_client.unwrap_or(client), connection };
-        batch.callers.source = if self.system.level() >= FeatureLevel::DEADLINES { Some(source) } else { None };
+        batch.callers.source = if self.system.level() >= FeatureLevel::SHARES { Some(source) } else { None };
 
         let freshness = seen.unwrap_or_default();
         match request {
             // The nonce records the owner, so that no client can use or guess the session of another.
             Request::Command(Command::OpenSession { mut nonce }) => {
                 nonce[..owner.len()].copy_from_slice(&owner);
-                let is_stale = self.system.level() >= FeatureLevel::CLOCKS
+                let is_stale = self.system.level() >= FeatureLevel::REPLAY_PROTECTION
                     && seen.is_some_and(|seen| self.sessions.is_stale_open(&nonce, seen));
                 Verdict::Decided(if is_stale { RETRY } else { self.open_session(at, nonce, batch.callers.source) })
             }

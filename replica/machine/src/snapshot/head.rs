@@ -55,7 +55,9 @@ impl Origin {
     /// Returns whether the interval between the snapshot points grows with the state.
     #[inline]
     pub fn stretches_interval(&self, level: FeatureLevel) -> bool {
-        self.byzantine.is_some() && level >= FeatureLevel::DEADLINES && self.snapshot_bytes == Genesis::SNAPSHOT_BYTES
+        self.byzantine.is_some()
+            && level >= FeatureLevel::LARGE_STATES
+            && self.snapshot_bytes == Genesis::SNAPSHOT_BYTES
     }
 }
 

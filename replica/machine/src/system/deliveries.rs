@@ -217,7 +217,7 @@ pub(crate) struct Ended {
 impl System {
     /// Returns whether the feature level has this module's tables.
     pub fn tracks_attempts(&self) -> bool {
-        self.level() >= FeatureLevel::DEADLINES
+        self.level() >= FeatureLevel::ATTEMPTS
     }
 
     /// Raises the feature level. If the service has had destinations without this module's tables, its worker may be of

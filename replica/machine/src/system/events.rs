@@ -55,7 +55,7 @@ impl System {
         let newest = self.registers.last_event;
         let by_count = newest.saturating_sub(self.totals.events);
         // Below this level, no restore skips numbers, so the count tells where the history starts.
-        if self.level() < FeatureLevel::CLOCKS {
+        if self.level() < FeatureLevel::RENUMBERING {
             return by_count;
         }
         let (before_run, last_of_run) = self.totals.event_run;
@@ -67,7 +67,7 @@ impl System {
     pub fn event_page(&self, after: u64) -> EventPage {
         let status = self.status();
         let store = self.store.freeze();
-        let may_read = after >= status.compacted_event || self.level() >= FeatureLevel::CLOCKS;
+        let may_read = after >= status.compacted_event || self.level() >= FeatureLevel::RENUMBERING;
 
         let mut events = Vec::new();
         if let Some(following) = self::after(&store, after, status.compacted_event)

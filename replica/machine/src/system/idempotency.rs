@@ -151,7 +151,7 @@ impl System {
     }
 
     fn keys_may_grow(&self) -> bool {
-        self.level() >= FeatureLevel::CLOCKS && self.registers.quota.capacity.is_some()
+        self.level() >= FeatureLevel::MORE_KEYS && self.registers.quota.capacity.is_some()
     }
 
     /// Returns whether young keys may soon fill the table, although the voters have the capacity for more.
@@ -258,7 +258,7 @@ impl System {
 
     pub(super) fn restore_age(&mut self, number: &[u8], value: &[u8]) -> Result<(), &'static str> {
         let is_known = |holding: &[u8]| {
-            holding.is_empty() || (self.level() >= FeatureLevel::DEADLINES && read_holding(holding).is_some())
+            holding.is_empty() || (self.level() >= FeatureLevel::SHARES && read_holding(holding).is_some())
         };
         match (split_number(number), split_number(value)) {
             (Some((_, holding)), Some((_, name))) if is_known(holding) && name.len() <= IDEMPOTENCY_KEY_BYTES_MAX => {

@@ -190,7 +190,7 @@ impl System {
 
     /// Returns whether the feature level has callers, the outbox, the inbox and backfills.
     pub fn runs_applications(&self) -> bool {
-        self.level() >= FeatureLevel::CLOCKS
+        self.level() >= FeatureLevel::APPLICATIONS
     }
 
     /// Returns the size of the timers, the schedules, the outbox, the inbox and the indexes, which count against the
@@ -219,7 +219,7 @@ impl System {
         if !effects.deadlines.is_empty() && !self.tracks_attempts() {
             return Err(misuse("cannot stop a message", "it needs feature level 6"));
         }
-        if !effects.schedules.is_empty() && self.level() < FeatureLevel::DEADLINES {
+        if !effects.schedules.is_empty() && self.level() < FeatureLevel::SCHEDULES {
             return Err(misuse(CANNOT_SCHEDULE, "it needs feature level 6"));
         }
         self.check_backfills(&effects.backfills)?;
@@ -238,7 +238,7 @@ impl System {
 
     /// Validates a new entry, and adds it to the totals.
     pub fn admit(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
-        let has_deadlines = self.level() >= FeatureLevel::DEADLINES;
+        let has = |capability: FeatureLevel| self.level() >= capability;
         match key.split_first() {
             Some((&capacity::MEMBERS, rest)) => capacity::check_members(rest, value)?,
             Some((&capacity::REPORTS, rest)) => capacity::check_report(rest, value)?,
@@ -255,19 +255,21 @@ impl System {
             // All further tables need at least the feature level of applications.
             _ if !self.runs_applications() => return Err("unknown system table"),
             Some((&code::DESCRIPTION, [])) => self.restore_description(value)?,
-            Some((&client_keys::GATEWAYS, client)) if has_deadlines => client_keys::check_gateway(client, value)?,
-            Some((&(council::COUNCIL | council::RESOLUTIONS | council::AGENDA), _)) if has_deadlines => {
+            Some((&client_keys::GATEWAYS, client)) if has(FeatureLevel::VISITORS) => {
+                client_keys::check_gateway(client, value)?
+            }
+            Some((&(council::COUNCIL | council::RESOLUTIONS | council::AGENDA), _)) if has(FeatureLevel::COUNCILS) => {
                 council::check(key, value)?
             }
             Some((&inbox::RESULTS, rest)) => self.restore_result(rest, value)?,
             Some((&jobs::BACKFILLS, name)) => self.restore_backfill(name, value)?,
-            Some((&owners::SOURCES, session)) if has_deadlines => owners::check_source(session, value)?,
-            Some((&index::CATALOG, [])) if has_deadlines => self.restore_catalog(value)?,
-            Some((&index::ENTRIES, _)) if has_deadlines => self.restore_index_entry(key, value)?,
-            Some((&schedules::BY_NAME, name)) if has_deadlines => self.restore_schedule(name, value)?,
-            Some((&schedules::BY_TIME, rest)) if has_deadlines => schedules::check_time(rest)?,
-            Some((&retention::SETTINGS, [])) if has_deadlines => self.restore_settings(value)?,
-            Some((&retention::MARKS, event)) if has_deadlines => retention::check_mark(event, value)?,
+            Some((&owners::SOURCES, session)) if has(FeatureLevel::SHARES) => owners::check_source(session, value)?,
+            Some((&index::CATALOG, [])) if has(FeatureLevel::INDEXES) => self.restore_catalog(value)?,
+            Some((&index::ENTRIES, _)) if has(FeatureLevel::INDEXES) => self.restore_index_entry(key, value)?,
+            Some((&schedules::BY_NAME, name)) if has(FeatureLevel::SCHEDULES) => self.restore_schedule(name, value)?,
+            Some((&schedules::BY_TIME, rest)) if has(FeatureLevel::SCHEDULES) => schedules::check_time(rest)?,
+            Some((&retention::SETTINGS, [])) if has(FeatureLevel::RETENTION) => self.restore_settings(value)?,
+            Some((&retention::MARKS, event)) if has(FeatureLevel::RETENTION) => retention::check_mark(event, value)?,
             Some((&owners::OWNERS, session)) => self.restore_owner(session, value)?,
             Some((table, _)) if *table == outbox::SETTINGS || outbox::EXPORTED.contains(table) => {
                 self.restore_outbox(key, value)?;
@@ -363,7 +365,7 @@ pub struct MachineView {
 impl MachineView {
     /// Returns the routes that visitors can reach.
     pub fn openings(&self) -> Arc<Openings> {
-        if self.status.feature_level >= FeatureLevel::DEADLINES { Arc::clone(&self.openings) } else { Arc::default() }
+        if self.status.feature_level >= FeatureLevel::VISITORS { Arc::clone(&self.openings) } else { Arc::default() }
     }
 
     /// Returns the status.

@@ -31,7 +31,7 @@ impl System {
 
     /// Returns whether any session may have an owner or a source.
     pub fn knows_sessions(&self) -> bool {
-        self.has_owners() || self.level() >= FeatureLevel::DEADLINES
+        self.has_owners() || self.level() >= FeatureLevel::SHARES
     }
 
     pub fn set_source(&mut self, session: SessionId, source: Source) {
@@ -52,7 +52,7 @@ impl System {
         if self.has_owners() && self.store.delete(&entry_of(OWNERS, session)) {
             self.totals.owners -= 1;
         }
-        if self.level() >= FeatureLevel::DEADLINES {
+        if self.level() >= FeatureLevel::SHARES {
             self.store.delete(&entry_of(SOURCES, session));
         }
     }

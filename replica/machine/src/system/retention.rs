@@ -140,7 +140,7 @@ impl System {
     /// Returns the room beside a state of this size, for tables that have these `sizes`.
     fn room_from(&self, state_bytes: u64, sizes: Room) -> Room {
         let quota = &self.registers.quota;
-        let spare = if self.level() >= FeatureLevel::DEADLINES { quota.spare_bytes(state_bytes) } else { 0 };
+        let spare = if self.level() >= FeatureLevel::RETENTION { quota.spare_bytes(state_bytes) } else { 0 };
         let mut for_keys = spare / 2;
         let mut for_events = spare / 4;
         // On a nearly full disk, a table does not grow. Without the rounding, each block would lose a part of an entry.
@@ -159,7 +159,7 @@ impl System {
 
     fn set_block_limits(&mut self, state_bytes: u64) {
         let (state_before, sizes) = self.block.before;
-        let is_bounded = self.level() >= FeatureLevel::DEADLINES;
+        let is_bounded = self.level() >= FeatureLevel::RETENTION;
         let state_growth = state_bytes.saturating_sub(state_before);
         let shrink_max = if is_bounded { SHRINK_BYTES_MAX + state_growth } else { u64::MAX };
         self.block.floor =
@@ -169,7 +169,7 @@ impl System {
 
     /// Fits both tables beside the state that a block leaves.
     pub fn end_block(&mut self, state_bytes: u64) {
-        if self.level() >= FeatureLevel::DEADLINES {
+        if self.level() >= FeatureLevel::RETENTION {
             self.set_block_limits(state_bytes);
             self.trim_keys();
         }

@@ -56,7 +56,7 @@ impl Position {
 impl System {
     /// Returns whether the feature level has the queue. Without it, a retry is an ordinary timer.
     pub fn backs_off(&self) -> bool {
-        self.level() >= FeatureLevel::CLOCKS
+        self.level() >= FeatureLevel::TIMER_BACKOFF
     }
 
     /// Sets a timer again after its handler has failed.

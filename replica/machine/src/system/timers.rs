@@ -122,7 +122,7 @@ impl System {
         let set = last.values().flatten().count() as u64;
         let replaced = last.keys().filter(|name| self.has_timer(name)).count() as u64;
         let count = self.totals.timers + set - replaced;
-        let has_limit = self.level() < FeatureLevel::DEADLINES;
+        let has_limit = self.level() < FeatureLevel::UNLIMITED_TIMERS;
         // The timers of jobs do not count. The cheap comparison goes first, because counting jobs visits all backlogs.
         if has_limit && count > TIMERS_MAX && count > TIMERS_MAX + self.job_count() {
             return Err(FailureCode::TooManyTimers.into());

@@ -89,7 +89,9 @@ fn of_engine(status: &Status, running: &Running) -> Vec<Option<Warning>> {
 fn timers(running: &Running, used: u64) -> Option<Warning> {
     let (what, limit) = match running.shared.machine {
         MachineKind::Etcd => ("leases", lockstep_etcd::limits::LEASES_MAX.into()),
-        _ if running.core.published.summary.borrow().feature_level >= FeatureLevel::DEADLINES => ("timers", u64::MAX),
+        _ if running.core.published.summary.borrow().feature_level >= FeatureLevel::UNLIMITED_TIMERS => {
+            ("timers", u64::MAX)
+        }
         MachineKind::KeyValue | MachineKind::KeyValueWithFaults | MachineKind::Wasm => ("timers", TIMERS_MAX),
     };
     count(WarningKind::Timers, what, used, limit)

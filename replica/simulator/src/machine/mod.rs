@@ -132,7 +132,7 @@ impl TestInstance {
         match effects.errand.filter(|_| self.is_application) {
             Some(Errand::Send(destination, order_key, stop)) => {
                 let id = transaction.send(message(destination, order_key, read_ledger(transaction.store())))?;
-                let is_recorded = context.level >= FeatureLevel::DEADLINES;
+                let is_recorded = context.level >= FeatureLevel::ATTEMPTS;
                 notes.push(Note::Sent { id, destination, order_key, is_recorded });
                 if let Some((id, delay_ms)) = stop.of(id).filter(|_| is_recorded) {
                     match delay_ms {

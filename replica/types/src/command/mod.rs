@@ -269,8 +269,8 @@ pub fn required_level(command: &[u8]) -> FeatureLevel {
         Some(tag) if MACHINE_COMMANDS.contains(tag) => FeatureLevel::MACHINES,
         Some(tag) if QUOTA_COMMANDS.contains(tag) => FeatureLevel::QUOTAS,
         Some(&IMPORT) => FeatureLevel::IMPORTS,
-        Some(&WITH_SOURCE) => FeatureLevel::DEADLINES,
-        Some(&WITH_CALLER) if crate::caller::split(command).1.is_visitor() => FeatureLevel::DEADLINES,
+        Some(&WITH_SOURCE) => FeatureLevel::SHARES,
+        Some(&WITH_CALLER) if crate::caller::split(command).1.is_visitor() => FeatureLevel::VISITORS,
         Some(&(WITH_CALLER | CONTROL)) => crate::control::required_level(without_caller(command)),
         _ => FeatureLevel::BASE,
     }
@@ -279,13 +279,13 @@ pub fn required_level(command: &[u8]) -> FeatureLevel {
 /// Returns the feature level to which a leader raises the service for the encoded command, if it can. A caller is no
 /// reason to, because the leader can leave it out.
 pub fn wanted_level(command: &[u8]) -> FeatureLevel {
-    if has_lane(command) { FeatureLevel::CLOCKS } else { required_level(without_caller(command)) }
+    if has_lane(command) { FeatureLevel::INBOX } else { required_level(without_caller(command)) }
 }
 
 /// Returns a higher level that the leader prefers for the encoded command, if every member has it. With it, a service
 /// records the attempts of even its first message.
 pub fn preferred_level(command: &[u8]) -> Option<FeatureLevel> {
-    crate::control::is_declaration(without_caller(command)).then_some(FeatureLevel::DEADLINES)
+    crate::control::is_declaration(without_caller(command)).then_some(FeatureLevel::ATTEMPTS)
 }
 
 /// Returns true if the encoded command is a message from another service.

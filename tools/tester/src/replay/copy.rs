@@ -167,7 +167,7 @@ impl Copy {
     fn command(&mut self, kind: &CallKind, recorded: &Call) -> Option<Bytes> {
         let control = match kind {
             CallKind::Request => {
-                let has_callers = self.sandbox.executor().feature_level() >= FeatureLevel::CLOCKS;
+                let has_callers = self.sandbox.executor().feature_level() >= FeatureLevel::CALLERS;
                 let caller = if has_callers { &recorded.caller } else { &Caller::ANONYMOUS };
                 return Some(caller.wrap(Command::Plain { body: recorded.input.clone() }.encode()));
             }

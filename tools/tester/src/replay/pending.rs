@@ -215,7 +215,7 @@ fn answer(
 ) -> Result<Tried, Unavailable> {
     let (messages, mut calls) = (unanswered(sandbox.executor()), Vec::new());
     if !messages.is_empty() {
-        sandbox.raise_level(FeatureLevel::CLOCKS);
+        sandbox.raise_level(FeatureLevel::OUTBOX);
     }
     let mut all = messages.iter().filter_map(|message| Some(message.answer(result(message)?))).peekable();
     // A block has steps for at least one answer, and says which ones it has taken.

@@ -205,7 +205,7 @@ impl Rehearsal {
         let declaration = replaced(state.view().outbox_status().declaration, destinations.as_deref());
         let mut sandbox = upload(&self.probe, self.fork(state, time), &code, &declaration)?;
         if code.limits.are_tight(deployment.limits) {
-            sandbox.raise_level(FeatureLevel::DEADLINES);
+            sandbox.raise_level(FeatureLevel::START_CHECK);
         }
         let activation =
             Command::ActivateCode { id: code.id, limits: code.limits, expected_version: deployment.version };

@@ -45,9 +45,9 @@ pub(super) async fn activate(
     if view.status().feature_level < level && !admin.raise_level(level, READ_TIMEOUT).await? {
         return Ok(response(State::Compiling, LEVEL_TOO_LOW.to_owned()));
     }
-    if view.status().feature_level < FeatureLevel::DEADLINES && limits.are_tight(deployment.limits) {
+    if view.status().feature_level < FeatureLevel::START_CHECK && limits.are_tight(deployment.limits) {
         // That level checks whether the code can start. Without it, the activation proceeds as in earlier releases.
-        admin.raise_level(FeatureLevel::DEADLINES, READ_TIMEOUT).await?;
+        admin.raise_level(FeatureLevel::START_CHECK, READ_TIMEOUT).await?;
     }
     let command = Command::ActivateCode { id, limits, expected_version: deployment.version };
     let outcome = admin.commit(&command, COMMIT_TIMEOUT).await?;

@@ -49,7 +49,7 @@ impl Crash {
                 self.requests.screen_queued(|command| screen(command, machine, refusals), cx.out);
             }
             let level = self.next_level(&plan, cx);
-            if level < FeatureLevel::CLOCKS && self.requests.has_queued(FeatureLevel::CLOCKS) {
+            if level < FeatureLevel::INBOX && self.requests.has_queued(FeatureLevel::INBOX) {
                 // The key of a message from another service would expire at this level. Its sender tries again.
                 let screen = |command: &Bytes| if has_lane(command) { Screened::Decline } else { Screened::Admit };
                 self.requests.screen_queued(screen, cx.out);
@@ -62,7 +62,7 @@ impl Crash {
             }
 
             let own = self.leader_commands(now, &plan, level, cx);
-            let keeps_callers = level >= FeatureLevel::CLOCKS || !cx.snapshots.spec().machine.runs_code();
+            let keeps_callers = level >= FeatureLevel::CALLERS || !cx.snapshots.spec().machine.runs_code();
             let (body, proposal) = self.requests.next_proposal(own, takes_queued, keeps_callers);
             let body_bytes = body.len();
             let ClockReading { time: wall, is_confirmed, .. } = cx.clock.read(now);
@@ -119,9 +119,16 @@ impl Crash {
     fn plan(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) -> Plan {
         let state = cx.execution.summary();
         let supports_quotas = || cx.features.allows(FeatureLevel::QUOTAS, state.level, &self.consensus);
-        let has_level_6 = |voter| voter == self.consensus.me() || cx.features.supports(voter, FeatureLevel::DEADLINES);
-        let plan =
-            cx.space.plan(now, state, self.requests.next_block_bytes(), supports_quotas, has_level_6, &self.consensus);
+        let supports_large_states =
+            |voter| voter == self.consensus.me() || cx.features.supports(voter, FeatureLevel::LARGE_STATES);
+        let plan = cx.space.plan(
+            now,
+            state,
+            self.requests.next_block_bytes(),
+            supports_quotas,
+            supports_large_states,
+            &self.consensus,
+        );
         // This replica would skip the snapshot point.
         Plan { snapshot: plan.snapshot && !cx.snapshots.is_writing(), ..plan }
     }
@@ -162,7 +169,7 @@ impl Crash {
         }
 
         // The wish for level 6 may hide one for level 5, which members of the previous release can have.
-        let highest = if plan.needs_level_6 { FeatureLevel::DEADLINES } else { state.wanted_level };
+        let highest = if plan.needs_large_states { FeatureLevel::LARGE_STATES } else { state.wanted_level };
         for wanted in [highest, state.wanted_level.min(FeatureLevel::CLOCKS)] {
             if allows(wanted) {
                 return level.max(wanted);
@@ -175,7 +182,7 @@ impl Crash {
     /// must be sure that no block which it has yet to apply raises the level.
     fn awaits_level(&self, cx: &Context<'_, impl Disk>) -> bool {
         let state = cx.execution.summary();
-        let may_rise_unseen = state.level < FeatureLevel::CLOCKS && state.applied < self.last_raise;
+        let may_rise_unseen = state.level < FeatureLevel::CALLERS && state.applied < self.last_raise;
         may_rise_unseen && self.requests.has_queued_callers()
     }
 
@@ -194,7 +201,7 @@ impl Crash {
         let current = cx.execution.summary().level;
         let mut commands = Vec::new();
         let mut add = |command: Command| commands.push(command.encode());
-        if current >= FeatureLevel::MACHINES {
+        if current >= FeatureLevel::SERVICE_CLOCK {
             add(Command::Tick { elapsed });
         }
         if level > current {

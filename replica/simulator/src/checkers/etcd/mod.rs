@@ -102,7 +102,12 @@ impl EtcdChecker {
     }
 
     fn admit(&self, guard: Guard, request: &Request) -> Result<(), Error> {
-        if matches!(request, Request::Elected | Request::Auth(_)) && self.level < FeatureLevel::CLOCKS {
+        let is_unknown = match request {
+            Request::Elected => self.level < FeatureLevel::ETCD_TTL_RESTART,
+            Request::Auth(_) => self.level < FeatureLevel::ETCD_USERS,
+            _ => false,
+        };
+        if is_unknown {
             return Err(Error::UnknownRequest);
         }
         self.model.users.admit(guard, request)

@@ -72,7 +72,7 @@ impl MachineModel {
             self.count(Kind::MessageWaited);
         }
         self.count(Kind::MessageSent);
-        let is_recorded = self.level >= FeatureLevel::DEADLINES;
+        let is_recorded = self.level >= FeatureLevel::ATTEMPTS;
         let delivery = Delivery::new(self.log_time.as_millis(), is_recorded && !self.application.has_unrecorded_worker);
         let takes_turns = is_recorded && !order_key.is_empty();
         let sent = Sent { message, sent_in, takes_turns, delivery, ending: None, removed_in: None, key: None };

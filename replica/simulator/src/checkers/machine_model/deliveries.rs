@@ -118,7 +118,7 @@ impl MachineModel {
             self.count(Kind::AnswerRepeated);
             return true;
         }
-        if self.level >= FeatureLevel::DEADLINES {
+        if self.level >= FeatureLevel::ATTEMPTS {
             self.count(Kind::AnswerUnrecorded);
             self.application.has_unrecorded_worker = true;
             self.application.messages.iter_mut().for_each(|sent| sent.delivery.is_tracked = false);
@@ -201,7 +201,7 @@ impl MachineModel {
 
     /// Cancels a message for an admin. Returns false if the block has no room for that.
     pub(super) fn cancel(&mut self, id: u64) -> bool {
-        if self.level < FeatureLevel::DEADLINES {
+        if self.level < FeatureLevel::ATTEMPTS {
             return self.conclude(id, Verdict::failure(true), 0);
         }
         self.stop(id, 0);

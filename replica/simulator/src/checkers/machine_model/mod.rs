@@ -166,7 +166,7 @@ impl MachineModel {
         (self.steps, self.log_time) = (0, log_time);
         for command in &commands {
             if let Ok(Command::SetFeatureLevel { level }) = Command::decode(&**command) {
-                if self.level < FeatureLevel::DEADLINES && level >= FeatureLevel::DEADLINES {
+                if self.level < FeatureLevel::ATTEMPTS && level >= FeatureLevel::ATTEMPTS {
                     self.application.has_unrecorded_worker = self.application.declaration.is_some();
                 }
                 self.level = self.level.max(level);
@@ -187,7 +187,7 @@ impl MachineModel {
             };
             self.result.outcomes.extend(outcome.map(|outcome| (encoded, outcome)));
         }
-        if self.level >= FeatureLevel::DEADLINES {
+        if self.level >= FeatureLevel::RETENTION {
             self.set_key_room(keys_before);
             self.trim_keys();
         }
@@ -367,7 +367,8 @@ impl MachineModel {
 
     /// Sets a timer again after its handler has failed.
     fn retry(&mut self, name: Alarm, doublings: u8) {
-        let retry = (self.level >= FeatureLevel::CLOCKS).then_some((self.state.status.deployment.version, doublings));
+        let retry =
+            (self.level >= FeatureLevel::TIMER_BACKOFF).then_some((self.state.status.deployment.version, doublings));
         self.result.failed_timers += 1;
         self.set_timer(name.clone(), TIMER_RETRY_MS << doublings);
         self.timers.entry(name).and_modify(|it| it.retry = retry);
@@ -462,7 +463,7 @@ impl MachineModel {
 
     /// The keys may have half of the spare quota, but they do not grow while a disk is low.
     fn set_key_room(&mut self, keys_before: u64) {
-        let half = if self.level >= FeatureLevel::DEADLINES { self.quota.spare_bytes(self.bytes()) / 2 } else { 0 };
+        let half = if self.level >= FeatureLevel::RETENTION { self.quota.spare_bytes(self.bytes()) / 2 } else { 0 };
         let share = if self.quota.is_disk_low() { half.min(keys_before.next_multiple_of(1 << 20)) } else { half };
         self.key_room = self.plan.retention().key_bytes.max(share);
     }
@@ -472,7 +473,7 @@ impl MachineModel {
     }
 
     fn keys_may_grow(&self) -> bool {
-        self.level >= FeatureLevel::CLOCKS && self.quota.capacity.is_some()
+        self.level >= FeatureLevel::MORE_KEYS && self.quota.capacity.is_some()
     }
 
     /// Forgets the oldest key and returns true, if it has reached this age.
@@ -515,7 +516,7 @@ impl MachineModel {
         };
         self.check_budget()?;
         let program = Program::ALL.into_iter().find(|program| program.id() == id).expect("the code was uploaded");
-        if self.plan.is_application(program) && self.level < FeatureLevel::CLOCKS {
+        if self.plan.is_application(program) && self.level < FeatureLevel::APPLICATIONS {
             return self.refuse(Kind::ActivationEarly, FailureCode::Busy);
         }
         if !is_active {

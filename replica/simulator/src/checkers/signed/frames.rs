@@ -74,7 +74,7 @@ impl Frames {
     /// Executes the requests that concern the council, which follow the other changes of their block.
     fn govern(&mut self, header: &BlockHeader, controls: Vec<Control>, counters: &mut Counters) {
         let mut listings = vec![self.listing()];
-        for control in controls.into_iter().filter(|_| self.level >= FeatureLevel::DEADLINES).collect::<Vec<_>>() {
+        for control in controls.into_iter().filter(|_| self.level >= FeatureLevel::COUNCILS).collect::<Vec<_>>() {
             match control {
                 Control::SetCouncil(council) => {
                     let former = self.governance.council.replace(council.clone());
@@ -138,7 +138,7 @@ impl SignedCheckers {
 
     /// Returns whether the service has the feature level of councils.
     pub fn allows_council(&self) -> bool {
-        self.frames.level >= FeatureLevel::DEADLINES
+        self.frames.level >= FeatureLevel::COUNCILS
     }
 
     /// Checks the frames of a block that is applied for the first time, and executes them on the models.

@@ -157,7 +157,7 @@ impl World {
         };
         let is_late = self.phase != Phase::Chaos && !may_be_late;
         let is_up = matches!(self.hosts[target].state, State::Up { .. });
-        if is_late || !is_up || self.supported_level(target) < FeatureLevel::CLOCKS {
+        if is_late || !is_up || self.supported_level(target) < FeatureLevel::CALLERS {
             return Ok(());
         }
         self.trace.line(self.now, format_args!("caller→{} {call}", slot(target)));

@@ -94,7 +94,7 @@ impl World {
         self.schedule(next, WorkloadEvent::Work { worker });
         let is_old = self.now < self.machine_plan().delivery.old_worker_until;
         // Without records, two workers cannot know of each other's attempts.
-        if worker > 0 && (is_old || self.machine_checker().status().feature_level < FeatureLevel::DEADLINES) {
+        if worker > 0 && (is_old || self.machine_checker().status().feature_level < FeatureLevel::ATTEMPTS) {
             return Ok(());
         }
         let is_replaced = self.workload.workers[worker].old.is_some() != is_old;
