@@ -1,15 +1,31 @@
 //! The steps of OpenID Connect discovery, without the I/O.
 //!
-//! Fetch [`url`], pass the response to [`keys_url`], fetch that, and pass the response to [`keys`]. Read at most
-//! [`DOCUMENT_BYTES_MAX`](crate::DOCUMENT_BYTES_MAX) of each response.
+//! Fetch [`url`], pass the response to [`keys_url`], fetch that, and pass the response to [`keys`].
+//!
+//! The operator and the CLI each have their own HTTP client, and take its limits and checks from here. Each request
+//! sends [`ACCEPT`], stays within [`REQUEST_TIMEOUT`] and [`REDIRECTS_MAX`], goes only to URLs that are
+//! [protected](is_protected), and collects its response with [`append_chunk`].
+
+use std::net::IpAddr;
+use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
 use crate::keys::{Key, members};
-use crate::{parse_json, quoted};
+use crate::{DOCUMENT_BYTES_MAX, parse_json, quoted};
+
+/// The timeout of one request, including its redirects and its body.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most redirects that one request follows.
+pub const REDIRECTS_MAX: usize = 5;
+/// The `Accept` header of a request. Any media type will do, because only the content is checked.
+pub const ACCEPT: &str = "application/json, application/jwk-set+json, */*;q=0.1";
 
 /// The most usable keys in a fetched set.
 const KEYS_MAX: usize = 100;
+/// The most bytes in an issuer's usable keys on Kubernetes. The keys of a resource's 8 issuers must fit into one
+/// ConfigMap of 1 MiB, together with the other settings.
+const CLUSTER_KEYS_BYTES_MAX: usize = 64 << 10;
 
 /// The members of a key that verification reads.
 const MEMBERS: [&str; 8] = ["alg", "crv", "e", "kid", "kty", "n", "x", "y"];
@@ -21,6 +37,33 @@ pub fn url(issuer: &str) -> Result<String, String> {
         return Err(format!("the issuer {} is not an https URL without a query or fragment", quoted(issuer)));
     }
     Ok(format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')))
+}
+
+/// Returns true if nobody on the network can alter the response from a URL with this scheme and host. Whoever can
+/// change the keys on their way can act as any user.
+///
+/// Plaintext is allowed only to this machine, and only if the caller knows that the issuer runs there too.
+pub fn is_protected(scheme: &str, host: &str, is_issuer_local: bool) -> bool {
+    match scheme {
+        "https" => true,
+        "http" => is_issuer_local && is_local_host(host),
+        _ => false,
+    }
+}
+
+/// Returns true if the host of a URL is `localhost` or a loopback address.
+pub fn is_local_host(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+}
+
+/// Adds the next chunk of a response to `body`. Fails if the response would exceed [`DOCUMENT_BYTES_MAX`].
+pub fn append_chunk(body: &mut Vec<u8>, chunk: &[u8]) -> Result<(), String> {
+    if body.len() + chunk.len() > DOCUMENT_BYTES_MAX {
+        return Err(format!("the response has more than {DOCUMENT_BYTES_MAX} bytes"));
+    }
+    body.extend_from_slice(chunk);
+    Ok(())
 }
 
 /// Returns the issuer that a discovery document names.
@@ -66,4 +109,13 @@ pub fn keys(set: &[u8]) -> Result<Value, String> {
         1..=KEYS_MAX => Ok(json!({ "keys": usable })),
         count => Err(format!("the key set has {count} keys, and the limit is {KEYS_MAX}")),
     }
+}
+
+/// Fails if a result of [`keys`] is too large for the ConfigMap in which the operator stores it.
+pub fn check_fits_cluster(keys: &Value) -> Result<(), String> {
+    if keys.to_string().len() > CLUSTER_KEYS_BYTES_MAX {
+        let limit = CLUSTER_KEYS_BYTES_MAX >> 10;
+        return Err(format!("its keys take more than {limit} KiB, which is the limit on Kubernetes"));
+    }
+    Ok(())
 }

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use lockstep_api::resource::{ConfigMapKey, WebIssuer};
 use lockstep_tls::ServerTrust;
-use lockstep_users::discovery;
+use lockstep_users::discovery::{self, REDIRECTS_MAX, REQUEST_TIMEOUT};
 use reqwest::header::{ACCEPT, LOCATION};
 use reqwest::{Client, Response, Url, redirect};
 use serde_json::Value;
@@ -20,14 +20,8 @@ use crate::cluster::addresses;
 use crate::cluster::error::Error;
 use crate::model::problem::quoted;
 
-/// The size of a discovery document or a key set. The operator parses it on its only thread.
-const DOCUMENT_BYTES_MAX: usize = 256 << 10;
-/// The size of an issuer's usable keys. Those of all issuers must fit into a ConfigMap.
-const KEYS_BYTES_MAX: usize = 64 << 10;
-/// The redirects that one request to an issuer follows.
-const REDIRECTS_MAX: usize = 5;
-/// The time for both documents together.
-pub const TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for a whole fetch, which makes two requests.
+pub const TIMEOUT: Duration = REQUEST_TIMEOUT.saturating_mul(2);
 
 const CA_FIELD: &str = "the issuer's caConfigMap";
 
@@ -79,9 +73,7 @@ impl Source {
             }
         };
         let set = discovery::keys(&set)?;
-        if set.to_string().len() > KEYS_BYTES_MAX {
-            return Err(format!("its keys take more than {} KiB", KEYS_BYTES_MAX >> 10));
-        }
+        discovery::check_fits_cluster(&set)?;
         Ok(Keys { url, set })
     }
 }
@@ -133,29 +125,31 @@ fn client(trust: ServerTrust) -> Result<Client, String> {
 
 /// Returns the body of a successful response. `what` names the document in messages.
 async fn get(client: &Client, url: &str, what: &str) -> Result<Vec<u8>, String> {
-    let result = async {
-        let url = url.parse().map_err(|error| format!("invalid URL: {error}"))?;
-        let mut response = follow(client, url).await?;
-        if !response.status().is_success() {
-            return Err(format!("the provider responded with HTTP status {}", response.status().as_u16()));
-        }
-        let mut document = Vec::new();
-        while let Some(part) = response.chunk().await.map_err(|error| explain(&error))? {
-            document.extend_from_slice(&part);
-            if document.len() > DOCUMENT_BYTES_MAX {
-                return Err(format!("it is larger than {} KiB", DOCUMENT_BYTES_MAX >> 10));
-            }
-        }
-        Ok(document)
+    let result = match tokio::time::timeout(REQUEST_TIMEOUT, download(client, url)).await {
+        Ok(result) => result,
+        Err(_) => Err("the provider did not respond in time".to_owned()),
     };
-    result.await.map_err(|why: String| format!("cannot get the {what}: {why}"))
+    result.map_err(|why| format!("cannot get the {what}: {why}"))
+}
+
+async fn download(client: &Client, url: &str) -> Result<Vec<u8>, String> {
+    let url = url.parse().map_err(|error| format!("invalid URL: {error}"))?;
+    let mut response = follow(client, url).await?;
+    if !response.status().is_success() {
+        return Err(format!("the provider responded with HTTP status {}", response.status().as_u16()));
+    }
+    let mut document = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(|error| explain(&error))? {
+        discovery::append_chunk(&mut document, &chunk)?;
+    }
+    Ok(document)
 }
 
 /// Gets `url`, and follows its redirects. Each URL must pass [`check`].
 async fn follow(client: &Client, mut url: Url) -> Result<Response, String> {
     for _ in 0..=REDIRECTS_MAX {
         check(&url)?;
-        let request = client.get(url.clone()).header(ACCEPT, "application/json, application/jwk-set+json");
+        let request = client.get(url.clone()).header(ACCEPT, discovery::ACCEPT);
         let response = request.send().await.map_err(|error| explain(&error))?;
         let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
         match location.and_then(|location| url.join(location.to_str().ok()?).ok()) {
@@ -168,7 +162,9 @@ async fn follow(client: &Client, mut url: Url) -> Result<Response, String> {
 
 /// Fails for a URL that the operator must not request.
 pub(super) fn check(url: &Url) -> Result<(), String> {
-    if url.scheme() != "https" {
+    // A resource can name only https issuers, so the exception for local ones never applies.
+    let is_issuer_local = false;
+    if !discovery::is_protected(url.scheme(), url.host_str().unwrap_or_default(), is_issuer_local) {
         return Err("the provider redirects to a URL without TLS".to_owned());
     }
     if addresses::names_forbidden(url) {

@@ -323,7 +323,7 @@ async fn failing_provider_is_reported_with_the_cause() {
         (DISCOVERY, redirect(&url.replace("https", "http")), "without TLS"),
         ("/keys", status(429), "key set: the provider responded with HTTP status 429"),
         ("/keys", body(r#"{"keys": []}"#), "no signing key"),
-        ("/keys", body(vec![b' '; (256 << 10) + 1]), "larger than 256 KiB"),
+        ("/keys", body(vec![b' '; (1 << 20) + 1]), "more than 1048576 bytes"),
         ("/keys", body(long_id.to_string()), "more than 64 KiB"),
     ] {
         provider.pages.lock().unwrap().clone_from(&healthy);

@@ -1,6 +1,7 @@
 //! The checks of discovery documents and key sets.
 
-use lockstep_users::discovery::{keys, keys_url, url};
+use lockstep_users::DOCUMENT_BYTES_MAX;
+use lockstep_users::discovery::{append_chunk, check_fits_cluster, is_protected, keys, keys_url, url};
 use serde_json::json;
 
 #[test]
@@ -39,4 +40,31 @@ fn a_key_set_keeps_the_public_part_of_usable_keys_in_a_fixed_order() {
     assert!(fetch(&unusable).unwrap_err().contains("no signing key"));
     let many = (0..101).map(|id| json!({"kty": "OKP", "crv": "Ed25519", "x": list[0]["x"], "kid": id.to_string()}));
     assert!(fetch(&many.collect::<Vec<_>>()).unwrap_err().contains("101 keys"));
+}
+
+#[test]
+fn plaintext_is_allowed_only_to_a_local_issuer() {
+    assert!(is_protected("https", "id.example", false));
+    for host in ["localhost", "127.0.0.2", "[::1]"] {
+        assert!(is_protected("http", host, true), "{host}");
+        assert!(!is_protected("http", host, false), "{host}");
+    }
+    assert!(!is_protected("http", "localhost.example", true));
+    assert!(!is_protected("ftp", "localhost", true));
+}
+
+#[test]
+fn a_response_may_reach_its_limit_but_not_exceed_it() {
+    let mut body = vec![b' '; DOCUMENT_BYTES_MAX - 1];
+    assert_eq!(append_chunk(&mut body, b" "), Ok(()));
+    assert_eq!(append_chunk(&mut body, b" ").unwrap_err(), "the response has more than 1048576 bytes");
+    assert_eq!(body.len(), DOCUMENT_BYTES_MAX);
+}
+
+#[test]
+fn keys_for_a_cluster_take_at_most_64_kib() {
+    let with_id = |length: usize| json!({"keys": [{"kid": "k".repeat(length)}]});
+    let longest = (64 << 10) - with_id(0).to_string().len();
+    assert_eq!(check_fits_cluster(&with_id(longest)), Ok(()));
+    assert!(check_fits_cluster(&with_id(longest + 1)).unwrap_err().contains("more than 64 KiB"));
 }

@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 use super::console::{print_event, print_line};
 use super::fleet::Fleet;
 use crate::CliError;
-use crate::commands::web_config::WebOptions;
 use crate::commands::web_config::file::SettingsFile;
+use crate::commands::web_config::{KeyLimits, WebOptions};
 use crate::local::directory::WEB_SETTINGS;
 use crate::local::test_issuer::{self, AUDIENCE};
 
@@ -46,7 +46,8 @@ impl WebPort {
         directory: &Path,
     ) -> Result<Self, CliError> {
         let path = directory.join(WEB_SETTINGS);
-        let mut settings = SettingsFile::new(&path, settings(options, service, directory)?, options)?;
+        let combined = settings(options, service, directory)?;
+        let mut settings = SettingsFile::new(&path, combined, options, KeyLimits::Cluster)?;
         let unavailable = |error| {
             CliError::Failed(format!("failed to listen on port {port}: {error}; choose another one with --web-port"))
         };

@@ -1,12 +1,11 @@
 //! Fetches an issuer's keys by OpenID Connect discovery.
 
 use std::error::Error;
-use std::net::IpAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use lockstep_tls::ServerTrust;
-use lockstep_users::{DOCUMENT_BYTES_MAX, discovery};
+use lockstep_users::discovery::{self, REDIRECTS_MAX, REQUEST_TIMEOUT};
+use reqwest::header::ACCEPT;
 use reqwest::redirect::{Attempt, Policy};
 use reqwest::{Client, Url};
 use serde_json::Value;
@@ -14,10 +13,14 @@ use serde_json::Value;
 use crate::CliError;
 use crate::files::input;
 
-/// The timeout of one request, including its redirects and its body.
-const TIMEOUT: Duration = Duration::from_secs(10);
-/// The redirects that one request follows.
-const REDIRECTS_MAX: usize = 5;
+/// The limits that an issuer's keys must meet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyLimits {
+    /// Only those of a replica, for a service without an operator.
+    Replica,
+    /// Also the operator's, so that what works locally works on a cluster.
+    Cluster,
+}
 
 /// Checks the value of `--issuer`, and returns it unchanged, because tokens must match it exactly.
 pub fn parse_issuer(text: &str) -> Result<String, String> {
@@ -25,20 +28,20 @@ pub fn parse_issuer(text: &str) -> Result<String, String> {
     if !url.username().is_empty() || url.password().is_some() {
         return Err("an issuer has no user name or password".to_owned());
     }
-    check(&url, is_local(&url)).map(|()| text.to_owned())
+    check(&url, is_local(&url))?;
+    Ok(text.to_owned())
 }
 
-/// Whoever can change the keys on their way can act as any user, so plaintext must stay on this machine.
+/// Fails for a URL that must not be requested.
 fn check(url: &Url, is_issuer_local: bool) -> Result<(), String> {
-    if url.scheme() == "https" || url.scheme() == "http" && is_issuer_local && is_local(url) {
+    if discovery::is_protected(url.scheme(), url.host_str().unwrap_or_default(), is_issuer_local) {
         return Ok(());
     }
     Err("use https; http is allowed only for localhost and loopback addresses".to_owned())
 }
 
 fn is_local(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default();
-    host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|address: IpAddr| address.is_loopback())
+    url.host_str().is_some_and(discovery::is_local_host)
 }
 
 /// The source of one issuer's keys.
@@ -46,13 +49,14 @@ fn is_local(url: &Url) -> bool {
 pub struct Provider {
     issuer: String,
     client: Client,
+    limits: KeyLimits,
     /// Whether the issuer runs on this machine.
     pub is_local: bool,
 }
 
 impl Provider {
     /// Prepares a client that trusts the system's CAs, and those in the file `ca`.
-    pub fn new(issuer: &str, ca: Option<&Path>) -> Result<Self, CliError> {
+    pub fn new(issuer: &str, ca: Option<&Path>, limits: KeyLimits) -> Result<Self, CliError> {
         let trust = match ca {
             None => ServerTrust::system(),
             Some(file) => {
@@ -71,17 +75,25 @@ impl Provider {
         let builder = Client::builder()
             .tls_backend_preconfigured(trust.into_builder().with_no_client_auth())
             .redirect(Policy::custom(redirect))
-            .timeout(TIMEOUT)
+            .timeout(REQUEST_TIMEOUT)
             .pool_max_idle_per_host(0)
             .user_agent(concat!("lockstep/", env!("CARGO_PKG_VERSION")));
         let builder = if is_local { builder.no_proxy() } else { builder };
-        Ok(Provider { issuer: issuer.to_owned(), client: builder.build().map_err(CliError::failed)?, is_local })
+        let client = builder.build().map_err(CliError::failed)?;
+        Ok(Provider { issuer: issuer.to_owned(), client, limits, is_local })
     }
 
     /// Returns the issuer's current key set.
     pub async fn keys(&self) -> Result<Value, String> {
-        let document = self.get(&discovery::url(&self.issuer)?).await?;
-        discovery::keys(&self.get(&discovery::keys_url(&self.issuer, &document)?).await?)
+        let document_url = discovery::url(&self.issuer)?;
+        let document = self.get(&document_url).await?;
+        let keys_url = discovery::keys_url(&self.issuer, &document)?;
+        let key_set = self.get(&keys_url).await?;
+        let keys = discovery::keys(&key_set)?;
+        if self.limits == KeyLimits::Cluster {
+            discovery::check_fits_cluster(&keys)?;
+        }
+        Ok(keys)
     }
 
     async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
@@ -91,16 +103,14 @@ impl Provider {
     async fn download(&self, url: &str) -> Result<Vec<u8>, String> {
         let url = Url::parse(url).map_err(|error| error.to_string())?;
         check(&url, self.is_local)?;
-        let mut response = self.client.get(url).send().await.map_err(|error| explain(&error))?;
+        let request = self.client.get(url).header(ACCEPT, discovery::ACCEPT);
+        let mut response = request.send().await.map_err(|error| explain(&error))?;
         if !response.status().is_success() {
             return Err(format!("status {}", response.status()));
         }
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| explain(&error))? {
-            body.extend_from_slice(&chunk);
-            if body.len() > DOCUMENT_BYTES_MAX {
-                return Err(format!("the response has more than {DOCUMENT_BYTES_MAX} bytes"));
-            }
+            discovery::append_chunk(&mut body, &chunk)?;
         }
         Ok(body)
     }
@@ -108,7 +118,7 @@ impl Provider {
 
 fn explain(error: &reqwest::Error) -> String {
     if error.is_timeout() {
-        return format!("no response within {TIMEOUT:?}");
+        return format!("no response within {REQUEST_TIMEOUT:?}");
     }
     let error: &(dyn Error + 'static) = error;
     let root = std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error);

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::WebOptions;
-use super::fetch::Provider;
+use super::fetch::{KeyLimits, Provider};
 use crate::CliError;
 use crate::files::{directory_of, input};
 use crate::text::one_line;
@@ -65,14 +65,14 @@ pub fn check_replaceable(path: &Path) -> Result<(), CliError> {
 impl SettingsFile {
     /// Checks `settings`, whose first issuers must be those of `options`. Until a fetch succeeds, each of these keeps
     /// the keys that the file has for it, so that tokens stay valid during an outage of a provider.
-    pub fn new(path: &Path, settings: Settings, options: &WebOptions) -> Result<Self, CliError> {
+    pub fn new(path: &Path, settings: Settings, options: &WebOptions, limits: KeyLimits) -> Result<Self, CliError> {
         let mut settings = settings.checked().map_err(CliError::Usage)?;
         let before = input::bytes(path, DOCUMENT_BYTES_MAX).ok().and_then(|bytes| Settings::parse(&bytes).ok());
         let before = before.unwrap_or_default().issuers;
         let mut sources = Vec::new();
         for issuer in settings.issuers.iter_mut().take(options.issuers.len()) {
             issuer.keys = before.iter().find(|old| old.url == issuer.url).map_or(Value::Null, |old| old.keys.clone());
-            let provider = Provider::new(&issuer.url, options.issuer_ca.as_deref())?;
+            let provider = Provider::new(&issuer.url, options.issuer_ca.as_deref(), limits)?;
             let interval = options.refresh.unwrap_or(if provider.is_local { REFRESH_LOCAL } else { REFRESH });
             sources.push(Source { provider, interval, failure: None });
         }

@@ -12,6 +12,7 @@ use lockstep_users::{Issuer, Settings, normalize_origin};
 use crate::output::print_raw;
 use crate::signals::Signals;
 use crate::{CliError, values};
+pub use fetch::KeyLimits;
 use file::SettingsFile;
 
 /// Arguments of `web-config`.
@@ -97,7 +98,8 @@ impl WebOptions {
 /// Fails if the options are invalid or the file cannot be written. Without `--watch`, also if a fetch fails.
 pub async fn run(args: WebConfigArgs) -> Result<(), CliError> {
     file::check_replaceable(&args.file)?;
-    let mut file = SettingsFile::new(&args.file, args.web.apply(Settings::default())?, &args.web)?;
+    let settings = args.web.apply(Settings::default())?;
+    let mut file = SettingsFile::new(&args.file, settings, &args.web, KeyLimits::Replica)?;
     let failures = file.update().await?;
     if !args.watch && !failures.is_empty() {
         return Err(CliError::Failed(format!("wrote {}, but {}", args.file.display(), failures.join("; "))));
