@@ -15,6 +15,9 @@ pub mod parse;
 pub mod quantity;
 pub mod reason;
 pub mod reference;
+// It serves the operator and the CLI of the same release, and is not part of the stable API.
+#[doc(hidden)]
+pub mod replica_options;
 pub mod resource;
 pub mod rules;
 mod schema;

@@ -12,8 +12,8 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use lockstep_api::replica_options::ReplicaOption;
 use lockstep_api::spec::PodOptions;
-use lockstep_types::FaultModel;
 
 use super::metadata::label_selector;
 use super::{site, web};
@@ -28,9 +28,6 @@ pub const PEER_PORT: i32 = 7401;
 pub const METRICS_PORT: i32 = 7402;
 /// The key of the admin token in its Secret, which is also the name of the mounted file.
 pub const TOKEN_KEY: &str = "token";
-
-/// The replica's default for `--retain-bytes`.
-const RETAIN_BYTES: u64 = 256 << 20;
 
 /// The user and group ID in the image. `fsGroup` gives this group access to the volume.
 const USER: i64 = 65532;
@@ -161,39 +158,20 @@ fn variables(service: &Service) -> Vec<EnvVar> {
         value_from: Some(EnvVarSource { field_ref: Some(field), ..Default::default() }),
         value: None,
     };
-    let text = |number: Option<i32>| number.map(|number| number.to_string());
-    let settings = [
-        ("LOCKSTEP_ELECTION_MS", text(service.consensus.election_timeout_ms)),
-        ("LOCKSTEP_ETCD_COMPACTION", service.etcd.compaction.clone()),
-        ("LOCKSTEP_ETCD_PROGRESS_INTERVAL", service.etcd.progress_interval.clone()),
-        ("LOCKSTEP_ETCD_MAX_TXN_OPS", text(service.etcd.max_txn_ops)),
-        ("LOCKSTEP_ETCD_TOKEN_TTL", service.etcd.token_ttl.clone()),
-        ("LOCKSTEP_MAX_CONNECTIONS", text(service.client_limits.connections)),
-        ("LOCKSTEP_MAX_STREAMS", text(service.client_limits.streams_per_connection)),
-        ("LOCKSTEP_MAX_WATCHERS", text(service.client_limits.event_streams)),
-        ("LOCKSTEP_CLIENT_MEMORY_BYTES", service.client_memory_bytes.map(|bytes| bytes.to_string())),
-        ("LOCKSTEP_SITE_ADDRESSES", service.site.as_ref().map(|site| site::advertised(service, site))),
-    ];
 
     let mut variables = vec![pod_name];
-    for (name, value) in settings {
-        if value.is_some() {
-            variables.push(EnvVar { name: name.to_owned(), value, value_from: None });
-        }
+    variables.extend(service.replica_options.variables.iter().map(variable));
+    if let Some(site) = &service.site {
+        let addresses = site::advertised(service, site);
+        variables.push(EnvVar { name: "LOCKSTEP_SITE_ADDRESSES".to_owned(), value: Some(addresses), value_from: None });
     }
     variables
 }
 
-/// Returns the variables that need certificates. A replica without them would refuse to start, and the template has
-/// none until their Secrets are usable.
-pub(super) fn tls_variables(service: &Service) -> impl Iterator<Item = (&'static str, &'static str)> {
-    [
-        ("LOCKSTEP_ETCD_CLIENT_CERTIFICATE_OPTIONAL", service.etcd.client_certificate_optional),
-        ("LOCKSTEP_ETCD_COMMON_NAME_USERS", service.etcd.common_name_users),
-    ]
-    .into_iter()
-    .filter(|(_, value)| *value == Some(true))
-    .map(|(name, _)| (name, "true"))
+/// Returns the variable that sets an option of the replica.
+pub(super) fn variable(option: &ReplicaOption) -> EnvVar {
+    let (name, value) = option.variable();
+    EnvVar { name, value: Some(value), value_from: None }
 }
 
 fn arguments(service: &Service) -> Vec<String> {
@@ -205,27 +183,21 @@ fn arguments(service: &Service) -> Vec<String> {
         peers.extend(site::remote_peers(site));
     }
 
-    let mut flags = vec![
-        ("--data-dir", DATA.to_owned()),
+    let mut arguments = vec![
+        format!("--data-dir={DATA}"),
         // The replica takes 0.0.0.0 to mean all IPv4 and IPv6 addresses.
-        ("--client-listen", format!("0.0.0.0:{CLIENT_PORT}")),
-        ("--peer-listen", format!("0.0.0.0:{PEER_PORT}")),
-        ("--metrics-listen", format!("0.0.0.0:{METRICS_PORT}")),
-        ("--advertise-client", format!("$(POD_NAME).{domain}:{CLIENT_PORT}")),
-        ("--advertise-peer", format!("$(POD_NAME).{domain}:{PEER_PORT}")),
-        ("--peers", peers.join(",")),
-        ("--admin-token-file", format!("{ADMIN}/{TOKEN_KEY}")),
-        ("--log-level", service.log_level.clone()),
-        ("--log-format", "json".to_owned()),
+        format!("--client-listen=0.0.0.0:{CLIENT_PORT}"),
+        format!("--peer-listen=0.0.0.0:{PEER_PORT}"),
+        format!("--metrics-listen=0.0.0.0:{METRICS_PORT}"),
+        format!("--advertise-client=$(POD_NAME).{domain}:{CLIENT_PORT}"),
+        format!("--advertise-peer=$(POD_NAME).{domain}:{PEER_PORT}"),
+        format!("--peers={}", peers.join(",")),
+        format!("--admin-token-file={ADMIN}/{TOKEN_KEY}"),
+        service.replica_options.log_level.flag(),
+        "--log-format=json".to_owned(),
     ];
-    // The flag is omitted at its default value, so that images that predate it still start.
-    if service.retain_bytes != RETAIN_BYTES {
-        flags.push(("--retain-bytes", service.retain_bytes.to_string()));
-    }
-    if service.fault_model == FaultModel::Byzantine {
-        flags.push(("--fault-model", "byzantine".to_owned()));
-    }
-    flags.into_iter().map(|(flag, value)| format!("{flag}={value}")).collect()
+    arguments.extend(service.replica_options.flags.iter().map(ReplicaOption::flag));
+    arguments
 }
 
 /// Returns the topology spread constraints. The default prefers separate nodes but does not require them, because

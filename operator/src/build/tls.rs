@@ -2,15 +2,14 @@
 //!
 //! The template uses environment variables and no flags, because an image of release 0.1.0 ignores unknown variables.
 
-use k8s_openapi::api::core::v1::{EnvVar, PodSpec, Secret, Volume, VolumeMount};
+use k8s_openapi::api::core::v1::{PodSpec, Secret, Volume, VolumeMount};
 use lockstep_api::resource::{BundleKind, TrustBundle};
 use lockstep_tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
-use lockstep_types::FaultModel;
 use serde_json::{Value, json};
 
 use super::command_pod::typed;
 use super::metadata::meta;
-use super::pod::{METRICS_PORT, tls_variables};
+use super::pod::{METRICS_PORT, variable};
 use crate::model::object::CERTIFICATE;
 use crate::model::object::REPLICA_CONTAINER;
 use crate::model::observed::tls::TlsMode;
@@ -57,7 +56,8 @@ impl TlsMode {
             read_only: Some(true),
             ..Default::default()
         });
-        container.env.get_or_insert_default().extend(self.variables(service));
+        let options = service.replica_options.tls(DIRECTORY, self.clients_required, self.peers_required);
+        container.env.get_or_insert_default().extend(options.iter().map(variable));
         // The kubelet has no certificate. Release 0.1.0 answers probes only on the client port, so they move no sooner.
         if self.clients_required {
             let probes = [&mut container.startup_probe, &mut container.liveness_probe, &mut container.readiness_probe];
@@ -67,17 +67,6 @@ impl TlsMode {
                 }
             }
         }
-    }
-
-    fn variables(&self, service: &Service) -> impl Iterator<Item = EnvVar> {
-        let mode = |is_required| if is_required { "required" } else { OPTIONAL };
-        let mut all = vec![(DIRECTORY_VARIABLE, DIRECTORY), (CLIENTS_VARIABLE, mode(self.clients_required))];
-        // The peers of a Byzantine service always require TLS.
-        if service.fault_model == FaultModel::Crash {
-            all.push((PEERS_VARIABLE, mode(self.peers_required)));
-        }
-        all.extend(tls_variables(service));
-        all.into_iter().map(|(name, value)| EnvVar { name: name.into(), value: Some(value.into()), value_from: None })
     }
 }
 

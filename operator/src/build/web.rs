@@ -3,6 +3,7 @@
 //! The template names the ConfigMap and holds none of its settings, so a change of those restarts no pod.
 
 use k8s_openapi::api::core::v1::{ConfigMap, PodSpec, Service as KubernetesService};
+use lockstep_api::replica_options::ReplicaOptions;
 use serde_json::json;
 
 use super::command_pod::typed;
@@ -40,10 +41,8 @@ pub(super) fn add_to(pod: &mut PodSpec, service: &Service) {
     let mount = json!({"name": NAME, "mountPath": DIRECTORY, "readOnly": true});
     container.volume_mounts.get_or_insert_default().push(typed(mount));
     container.ports.get_or_insert_default().push(super::pod::port(NAME, PORT));
-    let variables =
-        [("LOCKSTEP_WEB_LISTEN", format!("0.0.0.0:{PORT}")), ("LOCKSTEP_WEB_CONFIG", format!("{DIRECTORY}/{FILE}"))];
-    let variables = variables.map(|(name, value)| typed(json!({"name": name, "value": value})));
-    container.env.get_or_insert_default().extend(variables);
+    let options = ReplicaOptions::web(format!("0.0.0.0:{PORT}"), format!("{DIRECTORY}/{FILE}"));
+    container.env.get_or_insert_default().extend(options.iter().map(super::pod::variable));
 }
 
 /// Returns true if a pod or a template mounts the ConfigMap.

@@ -13,6 +13,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource;
 use lockstep_api::quantity::Amount;
 use lockstep_api::reason::Reason;
+use lockstep_api::replica_options::ReplicaOptions;
 use lockstep_api::resource::{
     ClientLimits, ConsensusSettings, EtcdSettings, NetworkPolicySettings, ReplicatedService, SecurityContext,
     ServiceSettings, Spec, Status, WebSettings,
@@ -74,8 +75,6 @@ pub struct Service {
     pub size_bytes: Amount,
     /// The bytes of blocks between two snapshots. Part of the genesis.
     pub snapshot_bytes: u64,
-    /// The bytes of log that the leader retains for a connected replica that lags.
-    pub retain_bytes: u64,
     /// The quota in bytes. `None` selects the automatic one.
     pub quota: Option<NonZeroU64>,
     pub retention: RetentionPeriods,
@@ -99,8 +98,8 @@ pub struct Service {
     pub image: String,
     /// The image pull policy.
     pub pull_policy: Option<ImagePullPolicy>,
-    /// The log level of the replicas.
-    pub log_level: String,
+    /// The options that the spec gives to each replica.
+    pub replica_options: ReplicaOptions,
     /// The user's labels for all objects.
     pub labels: BTreeMap<String, String>,
     /// The user's settings for the pods.
@@ -214,8 +213,6 @@ impl Service {
 
 /// The name of the volume claim template.
 pub const CLAIM: &str = "data";
-/// The default log level of the replicas.
-pub const LOG_LEVEL: &str = "info";
 
 /// A validation error. The operator leaves the service alone until the resource changes.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -334,7 +331,7 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         size: spec.storage.size.clone(),
         size_bytes,
         snapshot_bytes: spec.snapshots.every().map_err(invalid_field)?,
-        retain_bytes: spec.snapshots.retain_log().map_err(invalid_field)?,
+        replica_options: ReplicaOptions::of(spec).map_err(invalid_field)?,
         retention: spec
             .retention_seconds()
             .map(|(keys, events)| RetentionPeriods::new(keys, events))
@@ -353,7 +350,6 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         labels: spec.labels.clone().unwrap_or_default(),
         image,
         pull_policy: spec.image_pull_policy,
-        log_level: spec.log_level.clone().unwrap_or_else(|| LOG_LEVEL.to_owned()),
         pod: pod.options,
         security: pod.security_context.or_else(|| defaults.assigned_ids.then(SecurityContext::default)),
         network: spec.service.clone().unwrap_or_default(),
@@ -434,13 +430,11 @@ pub mod tests {
     fn unset_fields_take_defaults() {
         let service = example();
         assert_eq!(service.image, "localhost/lockstep:test");
-        assert_eq!(service.log_level, "info");
+        assert_eq!(service.replica_options.log_level.flag(), "--log-level=info");
         assert!(service.keep_volumes);
         assert_eq!((service.replicas, service.quorum()), (3, 2));
         assert_eq!(service.recorded, None);
         assert_eq!(service.snapshot_bytes, Genesis::SNAPSHOT_BYTES);
-        // The same as the replica's own default.
-        assert_eq!(service.retain_bytes, 256 << 20);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use lockstep_api::resource::{FaultModel, ReplicatedService};
+use lockstep_api::resource::ReplicatedService;
 use lockstep_client::outbox::Outbox;
 use lockstep_client::{AdminClient, Client, ClientOptions, Credentials, Routes, ServiceAdmin};
 use lockstep_types::Slot;
@@ -24,11 +24,12 @@ use tokio::time::{sleep_until, timeout};
 
 use super::console::{closed, print_event};
 use super::faults::Fault;
+use super::flags;
 use super::process::{exit_reason, spawn};
 use super::tls::LocalTls;
 use crate::CliError;
 use crate::commands::console::ProcessState;
-use crate::local::directory::{ServiceDir, WEB_SETTINGS};
+use crate::local::directory::ServiceDir;
 use crate::local::ports::Ports;
 use crate::signals::{Interrupt, Signals};
 
@@ -41,8 +42,6 @@ const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// The uptime after which a replica's restart backoff is reset.
 const STABLE_UPTIME: Duration = Duration::from_secs(10);
-/// The size of a log segment. It is small because all replicas share one disk.
-const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// The reason why the service stopped.
 #[derive(Debug)]
@@ -146,50 +145,13 @@ impl Fleet {
         let token = directory.token().map_err(failed)?;
         let signals =
             Signals::new().map_err(|error| CliError::Failed(format!("failed to listen for signals: {error}")))?;
-        let peers: Vec<String> = (0..ports.replicas).map(|index| ports.peer(index).to_string()).collect();
-        let retain = service.spec.snapshots.retain_log().map_err(CliError::Usage)?;
         let routes = secured(Routes::default(), tls.as_ref());
         let mut replicas = Vec::new();
         for index in 0..ports.replicas {
-            let mut options = vec![
-                format!("--data-dir={}", directory.data(index).display()),
-                format!("--client-listen={}", ports.client(index)),
-                format!("--peer-listen={}", ports.peer(index)),
-                format!("--metrics-listen={}", ports.metrics(index)),
-                format!("--peers={}", peers.join(",")),
-                format!("--admin-token-file={}", directory.token_file().display()),
-                format!("--log-level={}", service.spec.log_level.as_deref().unwrap_or("info")),
-                format!("--segment-bytes={SEGMENT_BYTES}"),
-                format!("--retain-bytes={retain}"),
-                "--shutdown-delay-ms=0".to_owned(),
-                format!("--parent-pid={}", std::process::id()),
-            ];
-            options.extend(await_restore.then(|| "--await-restore".to_owned()));
-            if service.spec.fault_model == FaultModel::Byzantine {
-                options.push("--fault-model=byzantine".to_owned());
-            } else if let Some(address) = ports.web(index) {
-                options.push(format!("--web-listen={address}"));
-                options.push(format!("--web-config={}", directory.path().join(WEB_SETTINGS).display()));
+            let mut options = flags::for_replica(&service.spec, directory, ports, index, tls.as_ref())?;
+            if await_restore {
+                options.push("--await-restore".to_owned());
             }
-            if service.spec.state_machine.wasm.is_some() {
-                // `guest_log` reads the state machine's lines from the log.
-                options.push("--log-format=json".to_owned());
-                options.push(format!("--shared-code-dir={}", directory.code().map_err(CliError::Failed)?.display()));
-            }
-            options.extend(service.spec.etcd.iter().flat_map(super::etcd::replica_options));
-            let election = service.spec.consensus.as_ref().and_then(|settings| settings.election_timeout_ms);
-            options.extend(election.map(|millis| format!("--election-ms={millis}")));
-            if let Some(limits) = &service.spec.client_limits {
-                let counts = [
-                    ("connections", limits.connections),
-                    ("streams", limits.streams_per_connection),
-                    ("watchers", limits.event_streams),
-                ];
-                options.extend(counts.into_iter().filter_map(|(name, count)| Some(format!("--max-{name}={}", count?))));
-                let memory = limits.memory_bytes().map_err(CliError::failed)?;
-                options.extend(memory.map(|bytes| format!("--client-memory-bytes={bytes}")));
-            }
-            options.extend(tls.iter().flat_map(|tls| tls.replica_options.clone()));
             let address = ports.client(index).to_string();
             let admin = AdminClient::connect_by(&routes, &address, Some(&token)).map_err(CliError::failed)?;
             replicas.push(Replica {

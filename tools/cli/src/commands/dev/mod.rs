@@ -9,10 +9,11 @@
 //! | [`credentials`] | the admin key of a Byzantine service |
 //! | [`tls`] | the certificates of a service with `spec.tls` |
 //! | [`fleet`] | starts, restarts and stops the replica processes |
+//! | [`flags`] | builds the command line of a replica |
 //! | [`monitor`] | polls the replicas and prints what changes |
 //! | [`code`] | uploads and upgrades a user's state machine |
 //! | [`delivery`] | declares its destinations, and delivers its messages |
-//! | [`etcd`] | applies `spec.etcd`, and suggests etcdctl commands |
+//! | [`etcd`] | suggests etcdctl commands |
 //! | [`quota`] | applies `spec.quota` and `spec.retention` |
 //! | [`restore`] | waits for a restore |
 //! | [`guest_log`] | prints that state machine's log |
@@ -31,6 +32,7 @@ mod delivery;
 mod demo;
 mod etcd;
 mod faults;
+mod flags;
 mod fleet;
 mod forgery;
 mod guest_log;

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use lockstep_api::resource::{ClientCertificate, ReplicatedService, TlsMode, TlsSettings};
+use lockstep_api::resource::{ClientCertificate, ReplicatedService};
 use lockstep_tls::{
     Authority, CERTIFICATE_FILE, Certificates, Grant, Identity, IdentityError, Role, ServiceName, Validity,
 };
@@ -30,8 +30,8 @@ const HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];
 pub struct LocalTls {
     /// The admin's certificates.
     pub admin: Certificates,
-    /// The options that make a replica use TLS.
-    pub replica_options: Vec<String>,
+    /// The directory with the certificate that all replicas use.
+    pub replica_directory: PathBuf,
     /// The role and the directory of each client certificate.
     pub clients: Vec<(String, PathBuf)>,
 }
@@ -54,7 +54,7 @@ pub fn prepare(directory: &Path, resource: &ReplicatedService) -> Result<Option<
         certificates::write_certificate(&directory, &pem).map(|()| directory)
     };
     let hosts = [&HOSTS.map(str::to_owned)[..], &settings.extra_hosts].concat();
-    let replica = issue(root.join(REPLICA), name, Identity::replica(service.clone()), &hosts)?;
+    let replica_directory = issue(root.join(REPLICA), name, Identity::replica(service.clone()), &hosts)?;
     let admin = issue(root.join(ADMIN), name, Identity::client(service.clone(), Role::Admin), &[])?;
     let mut clients = Vec::new();
     for entry in &settings.client_certificates {
@@ -63,7 +63,7 @@ pub fn prepare(directory: &Path, resource: &ReplicatedService) -> Result<Option<
         clients.push((entry.role.clone(), issue(directory, &entry.secret_name, identity, &[])?));
     }
     let admin = Certificates::from_directory(admin).map_err(CliError::failed)?;
-    Ok(Some(LocalTls { admin, replica_options: replica_options(&replica, settings), clients }))
+    Ok(Some(LocalTls { admin, replica_directory, clients }))
 }
 
 /// Returns the CA of an earlier run, or a new one if that would expire before its certificates.
@@ -82,13 +82,4 @@ fn authority(directory: &Path, now: SystemTime) -> Result<Authority, CliError> {
 
 fn grant(entry: &ClientCertificate) -> Result<Grant, IdentityError> {
     Grant::new(entry.role.parse()?, entry.prefixes.clone())
-}
-
-fn replica_options(directory: &Path, settings: &TlsSettings) -> Vec<String> {
-    let mode = |mode: TlsMode| if mode == TlsMode::Optional { "optional" } else { "required" };
-    vec![
-        format!("--tls-dir={}", directory.display()),
-        format!("--tls-clients={}", mode(settings.clients)),
-        format!("--tls-peers={}", mode(settings.peers)),
-    ]
 }
