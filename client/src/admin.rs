@@ -11,7 +11,6 @@ use lockstep_types::{Change, CodeId, CodeLimits, Epoch, Genesis, Height, Replica
 use lockstep_wire::machine::code_id_bytes;
 use lockstep_wire::v1::{admin_client, client_client};
 use lockstep_wire::{Leader, Membership, ReplicaStatus, StatusReport, WireError, convert, limits, v1};
-use tonic::metadata::errors::InvalidMetadataValue;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -51,6 +50,7 @@ pub struct AdminClient {
     pub(crate) channel: Channel,
     token: Option<MetadataValue<Ascii>>,
     timeout: Option<Duration>,
+    /// The metadata that [`Self::holding_blocks`] has set.
     hold: Option<MetadataValue<Ascii>>,
 }
 
@@ -80,16 +80,16 @@ impl AdminClient {
             }
         };
         let channel = endpoint::channel(destination.as_deref().unwrap_or(address), routes.tls()).map_err(other)?;
-        let token = token
-            .filter(|_| routes.tls().is_none())
-            .map(|token| {
-                let mut value = MetadataValue::try_from(format!("Bearer {}", token.trim()))?;
+        let token = match token {
+            Some(token) if routes.tls().is_none() => {
+                let mut value = MetadataValue::try_from(format!("Bearer {}", token.trim()))
+                    .map_err(|_| other("the admin token is not printable ASCII".to_owned()))?;
                 // Keep the token out of debug output.
                 value.set_sensitive(true);
-                Ok(value)
-            })
-            .transpose()
-            .map_err(|_: InvalidMetadataValue| other("the admin token is not printable ASCII".to_owned()))?;
+                Some(value)
+            }
+            _ => None,
+        };
         Ok(AdminClient { address: address.to_owned(), channel, token, timeout: None, hold: None })
     }
 
@@ -214,11 +214,14 @@ impl AdminClient {
     pub async fn upload_code(&self, id: CodeId, file: Bytes) -> Result<(), AdminError> {
         let mut client = self.client();
         // An empty file still needs a first message, which carries the hash.
-        let parts = (0..file.len().max(1)).step_by(CODE_CHUNK_BYTES).map(|start| v1::UploadCodeRequest {
-            sha256: if start == 0 { code_id_bytes(id) } else { Bytes::new() },
-            data: file.slice(start..file.len().min(start + CODE_CHUNK_BYTES)),
-        });
-        let request = self.authorized(tokio_stream::iter(parts.collect::<Vec<_>>()));
+        let starts = (0..file.len().max(1)).step_by(CODE_CHUNK_BYTES);
+        let mut parts = Vec::new();
+        for start in starts {
+            let end = file.len().min(start + CODE_CHUNK_BYTES);
+            let sha256 = if start == 0 { code_id_bytes(id) } else { Bytes::new() };
+            parts.push(v1::UploadCodeRequest { sha256, data: file.slice(start..end) });
+        }
+        let request = self.authorized(tokio_stream::iter(parts));
         self.call(UPLOAD_CODE_TIMEOUT, client.upload_code(request)).await.map(drop)
     }
 
@@ -233,7 +236,8 @@ impl AdminClient {
         let request =
             self.authorized(v1::ActivateCodeRequest { sha256: code_id_bytes(id), limits: Some(limits.into()) });
         let answer = self.call(ACTIVATE_CODE_TIMEOUT, client.activate_code(request)).await?;
-        let (state, message) = (answer.state(), answer.message);
+        let state = answer.state();
+        let message = answer.message;
         match state {
             State::Active => Ok(Activation::Active),
             State::Compiling => Ok(Activation::Compiling { message }),
@@ -328,14 +332,14 @@ impl AdminClient {
     }
 
     fn located(&self, answer: v1::LocateResponse) -> Result<Located, WireError> {
-        let all = |hints: Vec<v1::LeaderHint>| {
+        let convert_all = |hints: Vec<v1::LeaderHint>| {
             hints.into_iter().filter_map(|hint| convert::leader(Some(hint)).transpose()).collect::<Result<_, _>>()
         };
         Ok(Located {
             service: convert::service_id("service_id", &answer.service_id)?,
             leader: convert::leader(answer.leader)?,
-            voters: all(answer.voters)?,
-            standbys: all(answer.standbys)?,
+            voters: convert_all(answer.voters)?,
+            standbys: convert_all(answer.standbys)?,
         })
     }
 
@@ -380,6 +384,7 @@ impl AdminClient {
         request
     }
 
+    /// Awaits a call for the client's timeout, or for `default` if it has none.
     pub(crate) async fn call<T>(
         &self,
         default: Duration,

@@ -122,11 +122,16 @@ impl SnapshotReader {
 
     /// Returns these chunks in order. Each one is checked against its digest. The stream ends after an error.
     pub fn chunks(self, digests: Vec<Digest>) -> impl Stream<Item = Result<(Digest, Bytes), AdminError>> {
-        digests.iter().take(WINDOW).for_each(|digest| self.request(*digest));
+        for digest in digests.iter().take(WINDOW) {
+            self.request(*digest);
+        }
         stream::try_unfold((self, digests.into_iter()), |(mut reader, mut digests)| async move {
+            // Request one more chunk for each one that is read, so that the window stays full.
             let ahead = digests.as_slice().get(WINDOW).copied();
             let Some(digest) = digests.next() else { return Ok(None) };
-            ahead.into_iter().for_each(|ahead| reader.request(ahead));
+            if let Some(ahead) = ahead {
+                reader.request(ahead);
+            }
             let chunk = reader.replica.next_response(&mut reader.responses).await?.chunk;
             if Digest::of(&chunk) != digest {
                 return Err(reader.replica.other(format!("it sent other data for chunk {}", digest.to_hex())));

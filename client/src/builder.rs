@@ -21,8 +21,12 @@ impl Client {
     /// Starts to configure a client. The endpoints are the `host:port` addresses of replicas or of the service. If a
     /// name resolves to several addresses, all are used.
     pub fn builder(endpoints: impl IntoIterator<Item = impl Into<String>>) -> ClientBuilder {
-        let (options, signing) = (ClientOptions::new(endpoints), SigningOptions::default());
-        ClientBuilder { options, tls: None, credentials: None, signing }
+        ClientBuilder {
+            options: ClientOptions::new(endpoints),
+            tls: None,
+            credentials: None,
+            signing: SigningOptions::default(),
+        }
     }
 }
 

@@ -168,7 +168,9 @@ impl Client {
     /// [`ClientError::Unknown`] again if the service does not respond in time, and [`ClientError::Lost`] if the outcome
     /// can never be determined.
     pub async fn resolve(&self, ticket: Ticket) -> Result<Resolution, ClientError> {
-        Ok(self.resolution(ticket).await?.unwrap_or(Resolution::Cancelled))
+        let resolution = self.resolution(ticket).await?;
+        // A request that has failed was rolled back, so it counts as cancelled.
+        Ok(resolution.unwrap_or(Resolution::Cancelled))
     }
 
     /// Resolves a request. The inner error is the failure of a request that was rolled back.
@@ -224,12 +226,25 @@ impl Client {
         call: impl FnOnce(oneshot::Sender<Reply>) -> Call,
     ) -> Result<Reply, ClientError> {
         let (sender, reply) = oneshot::channel();
-        let call = if self.recording.is_some() { Recording::with_proof(call(sender)) } else { call(sender) };
+        let mut call = call(sender);
+        if self.recording.is_some() {
+            call = Recording::with_proof(call);
+        }
+
         let started = Instant::now();
         self.calls.send(call).map_err(|_| ClientError::Closed)?;
-        let reply = reply.await.map(|reply| Reply { started: reply.is_denied.then_some(started), ..reply });
-        let reply = reply.inspect(|reply| self.recording.iter().for_each(|recording| recording.record(reply)));
-        reply.map_err(|_| ClientError::Lost { ticket, reason: "the client's background task stopped".to_owned() })
+        let Ok(mut reply) = reply.await else {
+            return Err(ClientError::Lost { ticket, reason: "the client's background task stopped".to_owned() });
+        };
+
+        // A denied call ends before its timeout, so its error must report the time that it really took.
+        if reply.is_denied {
+            reply.started = Some(started);
+        }
+        if let Some(recording) = &self.recording {
+            recording.record(&reply);
+        }
+        Ok(reply)
     }
 
     /// Returns the connected replicas, or `None` if the client is closed.
@@ -264,10 +279,15 @@ pub(crate) fn whole_millis(time: Duration) -> Duration {
     Duration::new(time.as_secs(), time.subsec_millis() * 1_000_000)
 }
 
+/// Converts the driver's reply to the result of a call. An error reports `waited`, unless the call has ended early.
 pub(crate) fn outcome_of(ticket: Ticket, reply: Reply, waited: Duration) -> Result<Bytes, ClientError> {
     let Reply { outcome, tried, request, started, .. } = reply;
-    let waited = started.map_or(waited, |started| whole_millis(started.elapsed()));
-    let reason = match outcome {
+    let waited = match started {
+        Some(started) => whole_millis(started.elapsed()),
+        None => waited,
+    };
+
+    let unknown_reason = match outcome {
         Outcome::Committed { reply } => return Ok(reply),
         Outcome::Rejected { reason: Rejection::NeverProposed } => {
             return Err(ClientError::NeverSent { waited, tried });
@@ -283,7 +303,8 @@ pub(crate) fn outcome_of(ticket: Ticket, reply: Reply, waited: Duration) -> Resu
         Outcome::Rejected { reason: Rejection::Invalid { reason } } => return Err(ClientError::Rejected { reason }),
         Outcome::Unknown { reason } => reason,
     };
-    let reason = match reason {
+
+    let reason = match unknown_reason {
         UnknownReason::Unconfirmed => return Err(ClientError::Unknown { ticket, request, waited, tried }),
         UnknownReason::Evicted => "the service evicted the session while the request was in flight",
         UnknownReason::Forgotten => "the client has no record of this request",

@@ -1,5 +1,14 @@
 //! Gives an absolute deadline to calls that the client may repeat elsewhere. A relative timeout starts only when a
 //! replica reads the call, so a frozen replica would execute it however late it wakes.
+//!
+//! The deadline is in the replica's time. The client adds the time that passes on its own monotonic clock:
+//!
+//! ```text
+//! client's clock   event
+//! 10 s             the replica tells its time, 5,000,000 ms
+//! 12 s             a call with a timeout of 1 s starts
+//! 13 s             the call ends, so its deadline is 5,000,000 + (13 - 10) * 1,000 = 5,003,000 ms
+//! ```
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,16 +26,21 @@ const LIFE_MAX: Duration = Duration::from_secs(55);
 
 /// A replica's time in milliseconds since 1970, and the moment at which the client learned it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reading(u64, Instant);
+pub(crate) struct Reading {
+    replica_millis: u64,
+    learned_at: Instant,
+}
 
 impl Reading {
     /// Reads the response to `Locate`. A release that tells no time also ignores deadlines, so any time will do.
     pub(crate) fn of_locate(metadata: &MetadataMap) -> Self {
-        Self::of(metadata).unwrap_or(Reading(0, Instant::now()))
+        Self::of(metadata).unwrap_or(Reading { replica_millis: 0, learned_at: Instant::now() })
     }
 
     fn of(metadata: &MetadataMap) -> Option<Self> {
-        Some(Reading(metadata.get(SERVER_TIME)?.to_str().ok()?.parse().ok()?, Instant::now()))
+        let text = metadata.get(SERVER_TIME)?.to_str().ok()?;
+        let replica_millis = text.parse().ok()?;
+        Some(Reading { replica_millis, learned_at: Instant::now() })
     }
 }
 
@@ -42,7 +56,7 @@ pub(crate) struct ReplicaClock {
 
 impl ReplicaClock {
     pub(crate) fn new(channel: Channel, reading: Option<Reading>) -> Self {
-        let is_told = reading.is_some_and(|Reading(time, _)| time > 0);
+        let is_told = reading.is_some_and(|reading| reading.replica_millis > 0);
         ReplicaClock { channel, reading: Arc::new(Mutex::new(reading)), is_told }
     }
 
@@ -54,30 +68,40 @@ impl ReplicaClock {
         send: impl Fn(Request<M>) -> F,
     ) -> Result<T, Status> {
         let end = Instant::now() + timeout;
-        let send_with = |reading @ Reading(time, at): Reading| {
+        let send_with = |reading: Reading| {
             *self.reading() = Some(reading);
-            let (mut copy, now) = (Request::new(request.get_ref().clone()), Instant::now());
-            let life = end.min(now + LIFE_MAX) - at;
+            let mut copy = Request::new(request.get_ref().clone());
+            let now = Instant::now();
+            let expires_at = end.min(now + LIFE_MAX);
+            let since_reading = expires_at - reading.learned_at;
+            let replica_deadline = reading.replica_millis.saturating_add(since_reading.as_millis() as u64);
             *copy.metadata_mut() = request.metadata().clone();
-            copy.metadata_mut().insert(DEADLINE, time.saturating_add(life.as_millis() as u64).into());
+            copy.metadata_mut().insert(DEADLINE, replica_deadline.into());
             copy.set_timeout(end - now);
             send(copy)
         };
         let late = || Status::deadline_exceeded(format!("no answer within {timeout:.1?}"));
+
+        // A replica that refuses the deadline tells its time, and gets one more attempt with that time.
         let exchange = async {
-            let result = send_with(self.current().await?).await;
+            let reading = self.current().await?;
+            let result = send_with(reading).await;
             let Some(corrected) = correction(&result) else { return result };
             let result = send_with(corrected).await;
             if correction(&result).is_some() { Err(late()) } else { result }
         };
         let result = tokio::time::timeout_at(end, exchange).await.unwrap_or_else(|_| Err(late()));
-        if result.as_ref().is_err_and(|status| matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)) {
+
+        let has_timed_out =
+            result.as_ref().is_err_and(|status| matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled));
+        if has_timed_out {
             // A reading that arrived late would shorten every further attempt.
             *self.reading() = None;
         }
         result
     }
 
+    /// Returns the last reading, or else asks the replica for its time.
     async fn current(&self) -> Result<Reading, Status> {
         if let Some(known) = *self.reading() {
             return Ok(known);
@@ -93,5 +117,6 @@ impl ReplicaClock {
 
 /// Returns the replica's time if it has refused the deadline.
 fn correction<T>(result: &Result<T, Status>) -> Option<Reading> {
-    Reading::of(result.as_ref().err()?.metadata())
+    let Err(status) = result else { return None };
+    Reading::of(status.metadata())
 }

@@ -24,7 +24,8 @@ impl ClientError {
 
 /// Returns the cause in the message of a denial, or `None` for any other message.
 fn cause(message: &str) -> Option<&str> {
-    message.strip_prefix(FailureCode::PermissionDenied.description())?.strip_prefix(": ")
+    let rest = message.strip_prefix(FailureCode::PermissionDenied.description())?;
+    rest.strip_prefix(": ")
 }
 
 fn failure(cause: &str) -> Failure {
@@ -42,9 +43,8 @@ pub(crate) fn from_status(status: &Status) -> Failure {
 /// for that, because a faulty replica could say the same.
 pub(crate) fn check_certificate(identity: &Identity, is_signed: bool) -> Result<(), ClientError> {
     let cause = match &identity.principal {
-        Principal::Client(grant) if !is_signed || (grant.role() >= Role::Write && grant.prefixes().is_empty()) => {
-            return Ok(());
-        }
+        Principal::Client(_) if !is_signed => return Ok(()),
+        Principal::Client(grant) if grant.role() >= Role::Write && grant.prefixes().is_empty() => return Ok(()),
         Principal::Client(_) => "a Byzantine service needs a certificate with the role write and no prefixes",
         _ => "a replica's certificate allows only status and health calls; use a client certificate",
     };

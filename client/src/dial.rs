@@ -94,10 +94,16 @@ async fn handshake(certificates: &Certificates, socket: TcpStream) -> io::Result
     let name = ServerName::from(socket.peer_addr()?.ip());
     let mut tls = TlsConnector::from(certificates.current().client_config()).connect(name, socket).await?;
     // If the write fails, the read returns the replica's reason.
-    let _ = async { tls.write_all(PREFACE).await.and(tls.flush().await) }.await;
-    if tls.fill_buf().await?.is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(tls) }
+    let _ = tls.write_all(PREFACE).await;
+    let _ = tls.flush().await;
+    let is_closed = tls.fill_buf().await?.is_empty();
+    if is_closed {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(tls)
 }
 
+/// Converts the error of a handshake to [`Denied`] if a retry would not cure it.
 fn classify(error: io::Error) -> BoxError {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     match (cause, explain(&error)) {
@@ -133,7 +139,8 @@ impl AsyncWrite for Stream {
         if self.preface_left == 0 {
             return Pin::new(&mut self.tls).poll_write_vectored(cx, slices);
         }
-        let discarded = slices.iter().map(|slice| slice.len()).sum::<usize>().min(self.preface_left);
+        let offered: usize = slices.iter().map(|slice| slice.len()).sum();
+        let discarded = offered.min(self.preface_left);
         self.preface_left -= discarded;
         Poll::Ready(Ok(discarded))
     }

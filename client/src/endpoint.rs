@@ -38,7 +38,8 @@ pub(crate) async fn connect(
 
 /// Returns the timeout for all steps that open a connection.
 pub(crate) fn setup_timeout(tls: Option<&Certificates>) -> Duration {
-    2 * CONNECT_TIMEOUT + tls.map_or(Duration::ZERO, |_| HANDSHAKE_TIMEOUT)
+    let handshake = if tls.is_some() { HANDSHAKE_TIMEOUT } else { Duration::ZERO };
+    2 * CONNECT_TIMEOUT + handshake
 }
 
 /// Validates `address` as `host:port` and returns its configured endpoint.
@@ -49,16 +50,17 @@ pub(crate) fn endpoint(address: &str) -> Result<Endpoint, String> {
     if address.contains('/') {
         return Err("remove the scheme and any path".to_owned());
     }
-    if let Some((_, port)) = address.rsplit_once(':')
-        && !port.is_empty()
-        && port.bytes().all(|byte| byte.is_ascii_digit())
-        && !port.parse::<u16>().is_ok_and(|port| port > 0)
-    {
-        return Err(format!(
-            "port {port} is not in the range 1 to 65535; the default client port is {}",
-            limits::CLIENT_PORT
-        ));
+    if let Some((_, port)) = address.rsplit_once(':') {
+        let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+        let is_in_range = port.parse::<u16>().is_ok_and(|port| port > 0);
+        if is_number && !is_in_range {
+            return Err(format!(
+                "port {port} is not in the range 1 to 65535; the default client port is {}",
+                limits::CLIENT_PORT
+            ));
+        }
     }
+
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| describe(&error))?;
     if endpoint.uri().port().is_none() {
         return Err(format!("the port is missing; the default client port is {}", limits::CLIENT_PORT));
@@ -79,6 +81,7 @@ pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     let mut source = error.source();
     while let Some(cause) = source {
         let cause_text = cause.to_string();
+        // Some errors include their cause in their own text.
         if !text.ends_with(&cause_text) {
             text.push_str(": ");
             text.push_str(&cause_text);
@@ -125,9 +128,16 @@ pub(crate) fn page_status(status: &Status) -> Option<u16> {
     if message.starts_with("protocol error: missing grpc-status trailer") {
         return Some(200);
     }
-    let of_body = || Some(message.strip_prefix("protocol error: ")?.split_once("response with status: ")?.1);
-    let rest = message.strip_prefix("grpc-status header missing, mapped from HTTP status code ").or_else(of_body)?;
-    rest.get(..3)?.parse().ok()
+    // The transport has two messages that name the status. In both, its three digits follow a fixed phrase.
+    let after_phrase = match message.strip_prefix("grpc-status header missing, mapped from HTTP status code ") {
+        Some(rest) => rest,
+        None => {
+            let protocol_error = message.strip_prefix("protocol error: ")?;
+            let (_, rest) = protocol_error.split_once("response with status: ")?;
+            rest
+        }
+    };
+    after_phrase.get(..3)?.parse().ok()
 }
 
 /// Returns true if `status` comes from a server that does not know the call: a gRPC server with other services, or a

@@ -30,9 +30,13 @@ impl AdminClient {
         let request = self.authorized(tokio_stream::iter(requests.collect::<Vec<_>>()));
         let mut client = admin_client::AdminClient::new(self.channel.clone());
         let response = self.call(IMPORT_TIMEOUT, client.import(request)).await?;
-        let service = convert::service_id("service_id", &response.service_id).ok().flatten();
+
+        let invalid = || self.other("invalid response to an import".to_owned());
+        let Ok(Some(service)) = convert::service_id("service_id", &response.service_id) else { return Err(invalid()) };
         let replies: Option<Vec<_>> = response.replies.iter().map(|reply| ImportReply::decode(reply).ok()).collect();
-        let replies = replies.filter(|replies| replies.len() == steps.len());
-        service.zip(replies).ok_or_else(|| self.other("invalid response to an import".to_owned()))
+        match replies {
+            Some(replies) if replies.len() == steps.len() => Ok((service, replies)),
+            _ => Err(invalid()),
+        }
     }
 }

@@ -56,8 +56,9 @@ impl Outbox {
     /// is `None` if a replica runs a release before 0.1.3.
     pub async fn history(&self, destination: &str, ids: Vec<u64>) -> Result<Option<Vec<History>>, MachineError> {
         let inquiry = Inquiry::History(destination.to_owned(), ids);
+        // Check the request first, so that a later rejection can only mean that the service lacks it.
         Inquiry::decode(&inquiry.encode()).map_err(|error| ClientError::Rejected { reason: error.to_string() })?;
-        unless_too_new(self.inquire(inquiry, |it| it.list(BATCH_MAX, "histories", History::read)).await)
+        unless_too_new(self.inquire(inquiry, |reader| reader.list(BATCH_MAX, "histories", History::read)).await)
     }
 
     /// Begins and ends attempts, and returns a reply to each report. It is `None` if the service cannot have feature
@@ -66,8 +67,10 @@ impl Outbox {
     pub async fn report(&self, reports: Vec<Report>) -> Result<Option<Vec<Reply>>, MachineError> {
         let control = Control::Report(reports);
         Control::decode(&control.encode()).map_err(|error| ClientError::Rejected { reason: error.to_string() })?;
-        let reply = unless_too_new(control::change(&self.client, self.token.as_deref(), &control).await)?;
-        reply.map(|reply| decode(reply, |it| it.list(BATCH_MAX, "replies", Reply::read))).transpose()
+        let result = control::change(&self.client, self.token.as_deref(), &control).await;
+        let Some(reply) = unless_too_new(result)? else { return Ok(None) };
+        let replies = decode(reply, |reader| reader.list(BATCH_MAX, "replies", Reply::read))?;
+        Ok(Some(replies))
     }
 
     /// Waits until the outbox has probably passed the [revision](Page::revision) of a page, and five seconds at most.
@@ -89,8 +92,10 @@ impl Outbox {
         match self.change(Control::SetSalt(rand::random())).await {
             // A council approves both together, so it must hear of the declaration.
             Err(MachineError::Failed(failure)) if is_unapproved(&failure) => {}
+            // A call fails when its request is added to a draft.
             Err(_) if self.client.draft().is_some() => {}
-            result => drop(result?),
+            Err(error) => return Err(error),
+            Ok(_) => {}
         }
         self.change(Control::Declare(declaration)).await.map(drop)
     }
@@ -125,7 +130,8 @@ impl Outbox {
     /// Takes a sender's messages only from the caller with this name and the role write. If they came from another
     /// caller so far, their results are dropped.
     pub async fn assign_sender(&self, stream: Stream, caller: &str) -> Result<(), MachineError> {
-        self.change(Control::AssignSender(stream, Caller::new(caller, CallerRole::Write).digest())).await.map(drop)
+        let digest = Caller::new(caller, CallerRole::Write).digest();
+        self.change(Control::AssignSender(stream, digest)).await.map(drop)
     }
 
     /// Ends a backfill without telling the machine. Returns false if it is not running.
@@ -133,6 +139,7 @@ impl Outbox {
         self.change(Control::CancelBackfill(name.to_owned())).await
     }
 
+    /// Sends a control request, and returns whether its reply is the flag true.
     async fn change(&self, control: Control) -> Result<bool, MachineError> {
         control::change(&self.client, self.token.as_deref(), &control).await.map(|flag| *flag == [1])
     }

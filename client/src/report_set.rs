@@ -7,6 +7,14 @@ use lockstep_types::{Configuration, ReplicaId};
 /// The reports whose agreement establishes a fact. Of any f+1 of them, at least one comes from a correct replica.
 ///
 /// Statuses are not signed, so the caller must know by other means which replica has sent a report.
+///
+/// With f = 1, and four voters that report the heights 7, 7, 8 and 99:
+///
+/// ```text
+/// agree(height)          7       two reports have it
+/// reach(height)          8       two reports are at or above it
+/// confirm(height > 50)   false   only one report says so
+/// ```
 #[derive(Debug)]
 pub struct ReportSet<'a, R> {
     reports: Vec<&'a R>,
@@ -37,9 +45,13 @@ impl<'a, R> ReportSet<'a, R> {
 
     /// Returns the most common value, if f+1 reports have it.
     pub fn agree<T: PartialEq>(&self, value: impl Fn(&'a R) -> Option<T>) -> Option<T> {
-        let with_support = |own: T| (self.count(|other| value(other).as_ref() == Some(&own)), own);
-        let values = self.reports.iter().filter_map(|report| value(report)).map(with_support);
-        values.max_by_key(|(support, _)| *support).filter(|(support, _)| *support > self.liars_max).map(|(_, it)| it)
+        let with_support = |candidate: T| {
+            let support = self.count(|report| value(report).as_ref() == Some(&candidate));
+            (support, candidate)
+        };
+        let candidates = self.reports.iter().filter_map(|report| value(report)).map(with_support);
+        let (support, most_common) = candidates.max_by_key(|(support, _)| *support)?;
+        if support > self.liars_max { Some(most_common) } else { None }
     }
 
     /// Returns the highest value that f+1 reports have reached.
@@ -59,6 +71,7 @@ impl<'a, R> ReportSet<'a, R> {
         let values = self.reports.iter().filter_map(|report| value(report));
         let mut group: Vec<T> = values.filter(|value| key(*value) == agreed).collect();
         group.sort_by_key(|value| Reverse(rank(*value)));
+        // The f highest values may all be lies.
         group.get(self.liars_max).copied()
     }
 }

@@ -36,7 +36,9 @@ impl Replica {
     /// proxy may pass the request to another replica.
     pub(crate) fn request<M>(&self, message: M) -> Request<M> {
         let mut request = Request::new(message);
-        if let Some(service) = self.service.and_then(|service| service.to_string().parse().ok()) {
+        if let Some(service) = self.service
+            && let Ok(service) = service.to_string().parse()
+        {
             request.metadata_mut().insert(SERVICE, service);
         }
         request
@@ -45,9 +47,11 @@ impl Replica {
     /// Returns whether an error is the word of the client's service. Any other error comes from the transport, a proxy
     /// or another service, and its code says nothing about the request.
     pub(crate) fn has_sent(&self, status: &Status) -> bool {
+        let is_from_transport = status.source().is_some();
+        // A release that tells its time has all calls that bypass the session, so this code must come from a proxy.
         let lacks_route = status.code() == Code::Unimplemented && self.clock.is_told;
         let is_foreign = status.metadata().contains_key(SERVICE);
-        status.source().is_none() && endpoint::page_status(status).is_none() && !lacks_route && !is_foreign
+        !is_from_transport && endpoint::page_status(status).is_none() && !lacks_route && !is_foreign
     }
 }
 
@@ -66,9 +70,13 @@ pub(crate) struct Replicas {
 /// Tries every connected replica once before it tries any of them again.
 #[derive(Debug, Default)]
 pub(crate) struct Rotation {
+    /// The replicas that have had their turn in this round.
     used: BTreeSet<SocketAddr>,
+    /// The last error of each replica, by its name.
     errors: BTreeMap<String, String>,
+    /// The last value of [`Replicas::tried`].
     pool_status: String,
+    /// The last value of [`Replicas::denied_attempts`].
     denied_attempts: Option<u64>,
     is_denied: bool,
 }
@@ -77,16 +85,21 @@ impl Rotation {
     /// Returns the replica for the next attempt, or `None` if none is connected.
     pub(crate) fn next(&mut self, replicas: Replicas) -> Option<Replica> {
         self.pool_status = replicas.tried;
-        let before = self.denied_attempts.replace(replicas.denied_attempts);
-        self.is_denied = replicas.connected.is_empty() && before.is_some_and(|count| count < replicas.denied_attempts);
+        let denied_before = self.denied_attempts.replace(replicas.denied_attempts);
+        let has_new_denial = denied_before.is_some_and(|count| count < replicas.denied_attempts);
+        self.is_denied = replicas.connected.is_empty() && has_new_denial;
         if self.is_denied {
             // The pool's status names the cause, and earlier errors would hide it.
             self.errors.clear();
         }
-        if replicas.connected.iter().all(|replica| self.used.contains(&replica.address)) {
+
+        let is_round_over = replicas.connected.iter().all(|replica| self.used.contains(&replica.address));
+        if is_round_over {
             self.used.clear();
         }
-        replicas.connected.into_iter().find(|replica| self.used.insert(replica.address))
+        let replica = replicas.connected.into_iter().find(|replica| !self.used.contains(&replica.address))?;
+        self.used.insert(replica.address);
+        Some(replica)
     }
 
     /// Returns true if TLS failed with every replica between the last two calls of [`Self::next`].

@@ -37,7 +37,11 @@ struct Reminder {
 
 impl Drop for Reminder {
     fn drop(&mut self) {
-        if self.is_used.take().and_then(Arc::into_inner).is_some_and(|is_used| !is_used.into_inner()) {
+        let Some(shared) = self.is_used.take() else { return };
+        // Only the last clone gets the flag. Until then, another clone may still use the certificates.
+        let Some(flag) = Arc::into_inner(shared) else { return };
+        let is_used = flag.into_inner();
+        if !is_used {
             tracing::error!(
                 "TLS certificates were dropped unused; if `routes` was assigned after `with_tls`, the client uses \
                  plaintext; use `Client::builder`"
@@ -89,7 +93,9 @@ impl Routes {
 
     /// Returns the certificates, or `None` if connections use plaintext.
     pub fn tls(&self) -> Option<&Certificates> {
-        self.reminder.is_used.iter().for_each(|is_used| is_used.store(true, Ordering::Relaxed));
+        if let Some(is_used) = &self.reminder.is_used {
+            is_used.store(true, Ordering::Relaxed);
+        }
         self.tls.as_ref()
     }
 

@@ -59,7 +59,9 @@ impl State {
     /// Returns the value of a key.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, MachineError> {
         let key = key.into();
-        let first = self.scan(Range::new(key.clone(), 1), u32::MAX).await?.items.pop();
+        // The scan returns the next key if this one does not exist.
+        let mut page = self.scan(Range::new(key.clone(), 1), u32::MAX).await?;
+        let first = page.items.pop();
         Ok(first.filter(|entry| entry.key == key).map(|entry| entry.value))
     }
 

@@ -101,7 +101,11 @@ pub(crate) struct Located {
 impl Located {
     /// Returns the reason why the replica is of no use to a client of the `wanted` service, if it has another.
     pub(crate) fn mismatch(&self, wanted: Option<ServiceId>) -> Option<String> {
-        let (found, wanted) = self.service.zip(wanted).filter(|(found, wanted)| found != wanted)?;
+        let found = self.service?;
+        let wanted = wanted?;
+        if found == wanted {
+            return None;
+        }
         Some(format!("it serves service {found}, not {wanted}"))
     }
 }
@@ -118,8 +122,10 @@ impl Link {
         let mut bytes = 0;
         for request in requests {
             let size = size(&request);
-            let full = bytes + size > limits::FRAME_BYTES_TARGET || frame.requests.len() == limits::FRAME_REQUESTS_MAX;
-            if full && !frame.requests.is_empty() {
+            let is_full =
+                bytes + size > limits::FRAME_BYTES_TARGET || frame.requests.len() == limits::FRAME_REQUESTS_MAX;
+            // A request above the target size gets a frame of its own.
+            if is_full && !frame.requests.is_empty() {
                 // If the channel is closed, the driver receives `Event::Down`.
                 let _ = frames.send(std::mem::take(&mut frame));
                 bytes = 0;
@@ -181,6 +187,7 @@ pub(crate) fn start(
     task.abort_handle()
 }
 
+/// Connects, reports the connection as established, and passes on its responses until the stream ends.
 async fn run(
     target: Target,
     address: SocketAddr,
@@ -196,6 +203,7 @@ async fn run(
         Ok(Err(error)) => return Err(Cause::of_transport(&error)),
         Err(_) => return Err(Cause::other("connection timed out".to_owned())),
     };
+
     let mut client = ClientClient::new(channel.clone())
         .max_decoding_message_size(limits::FRAME_BYTES_MAX)
         .max_encoding_message_size(limits::FRAME_BYTES_MAX);
@@ -203,6 +211,7 @@ async fn run(
     if let Some(mismatch) = located.mismatch(service) {
         return Err(Cause::other(mismatch));
     }
+
     let polls = endpoint::channel(&address.to_string(), tls).map_err(Cause::other)?;
     if is_signed {
         return signed::exchange(target, channel, polls, located, events).await;
@@ -211,6 +220,7 @@ async fn run(
     let (frames, outbound) = mpsc::unbounded_channel();
     let link = Link::new(Outbound::Plain(frames), channel, polls, &located);
     let _ = events.send(Event::Up { target, link, located });
+
     let mut request = Request::new(UnboundedReceiverStream::new(outbound));
     request.metadata_mut().insert(limits::ACCEPT_FAILURES, MetadataValue::from_static("true"));
     let response = client.exchange(request).await;

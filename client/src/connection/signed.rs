@@ -49,8 +49,11 @@ impl Link {
         let mut client = ByzantineClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         tokio::spawn(async move {
             let call = client.get_epochs(v1::GetEpochsRequest { epoch: epoch.get() });
-            let page = tokio::time::timeout(EPOCHS_TIMEOUT, call).await.ok().and_then(Result::ok);
-            let response = Response::Epochs(number, page.map(|page| page.into_inner().changes));
+            let changes = match tokio::time::timeout(EPOCHS_TIMEOUT, call).await {
+                Ok(Ok(page)) => Some(page.into_inner().changes),
+                Ok(Err(_)) | Err(_) => None,
+            };
+            let response = Response::Epochs(number, changes);
             let _ = events.send(Event::Signed { target, response, status: None, permit: None });
         });
     }
@@ -68,12 +71,15 @@ pub(super) async fn exchange(
     let (frames, outbound) = mpsc::channel(QUEUED_FRAMES_MAX);
     let link = Link::new(Outbound::Signed(frames), channel, polls, &located);
     let _ = events.send(Event::Up { target, link, located });
+
     let mut request = Request::new(ReceiverStream::new(outbound));
     for option in [ACCEPT_QUORUM, ANNOUNCE_EPOCHS] {
         request.metadata_mut().insert(option, MetadataValue::from_static("true"));
     }
     let response = client.submit(request).await;
     let mut inbound = response.map_err(|status| Cause::of_status(&status))?.into_inner();
+
+    // The queue of events has no bound, so each response holds a permit until the driver has handled it.
     let permits = Arc::new(Semaphore::new(QUEUED_RESPONSES_MAX));
     while let Some(message) = inbound.message().await.map_err(|status| Cause::of_status(&status))? {
         let number = FrameNumber(message.id);
@@ -94,6 +100,7 @@ pub(super) async fn exchange(
     Ok(())
 }
 
+/// Returns the response for the session, and the description of the hint for error messages.
 fn hint_response(number: FrameNumber, hint: WireHint) -> (Response, Option<&'static str>) {
     let (hint, status) = match hint {
         WireHint::Invalid => (Hint::Foreign, "it reports an invalid frame or signature"),

@@ -28,10 +28,13 @@ pub(super) struct Census {
 impl Census {
     /// Returns the event, unless it must wait for the choice.
     pub(super) fn screen(&mut self, event: Event, pool: &mut Pool, now: Instant) -> Option<Event> {
+        if pool.service().is_some() {
+            return Some(event);
+        }
         match &event {
-            _ if pool.service().is_some() => {}
             Event::Up { target, located, .. } | Event::Located { target, located } => {
                 if let Some(service) = located.service {
+                    // A call that times out before the choice shows this status.
                     let status = format!("it serves service {service}; list the replicas of only one service");
                     pool.record_status(*target, &status);
                     self.ends_at.get_or_insert(now + WAIT_MAX);
@@ -40,7 +43,9 @@ impl Census {
                     return None;
                 }
             }
-            Event::Down { target, .. } => drop(self.held.remove(target)),
+            Event::Down { target, .. } => {
+                self.held.remove(target);
+            }
             Event::Leader { .. } | Event::Answers { .. } | Event::Signed { .. } | Event::Resolved { .. } => {}
         }
         Some(event)
@@ -55,16 +60,22 @@ impl Census {
     pub(super) fn decide(&mut self, pool: &mut Pool, now: Instant) -> Vec<Event> {
         let Some(ends_at) = self.ends_at else { return Vec::new() };
         let votes = |service: &ServiceId| self.services.values().filter(|named| *named == service).count();
-        let Some(&first) = self.services.values().max_by_key(|service| votes(service)) else { return Vec::new() };
-        let second = self.services.values().filter(|service| **service != first).map(votes).max().unwrap_or(0);
-        let answered = self.services.keys().filter(|target| pool.is_untried(**target)).count();
-        let open = if now < ends_at { pool.untried_endpoints().saturating_sub(answered) } else { 0 };
-        if votes(&first) <= second + open {
+        let Some(&favourite) = self.services.values().max_by_key(|service| votes(service)) else { return Vec::new() };
+        let rivals = self.services.values().filter(|service| **service != favourite);
+        let rival_votes = rivals.map(votes).max().unwrap_or(0);
+
+        // The pool still takes a peer for untried while its event is held here, although that peer has voted.
+        let untried_voters = self.services.keys().filter(|target| pool.is_untried(**target)).count();
+        let outstanding_votes = if now < ends_at { pool.untried_endpoints().saturating_sub(untried_voters) } else { 0 };
+        if votes(&favourite) <= rival_votes + outstanding_votes {
             return Vec::new();
         }
-        pool.adopt(first);
+
+        pool.adopt(favourite);
+        // The `Up` events of other services are passed on, because the pool closes those connections when it gets them.
         let is_foreign =
-            |event: &Event| matches!(event, Event::Located { located, .. } if located.service != Some(first));
-        std::mem::take(self).held.into_values().filter(|event| !is_foreign(event)).collect()
+            |event: &Event| matches!(event, Event::Located { located, .. } if located.service != Some(favourite));
+        let held = std::mem::take(self).held;
+        held.into_values().filter(|event| !is_foreign(event)).collect()
     }
 }

@@ -33,11 +33,14 @@ impl LeaderWatch {
         }
         let leader = pool.leader();
         let is_replaced = |old: Target| leader.is_some_and(|leader| leader != old);
-        for (_, replaced) in self.calls.extract_if(.., |(old, call)| is_replaced(*old) || call.is_closed()) {
+        let finished = self.calls.extract_if(.., |(old, call)| is_replaced(*old) || call.is_closed());
+        for (_, replaced) in finished {
             let _ = replaced.send(());
         }
+
         let (silent, _) = self.calls.first()?;
-        if self.ask_at.is_none_or(|at| at <= now) {
+        let is_due = self.ask_at.is_none_or(|at| at <= now);
+        if is_due {
             self.ask_at = Some(now + ASK_INTERVAL);
             for target in pool.targets().into_iter().filter(|target| target != silent) {
                 pool.ask_leader(target, *silent);

@@ -114,7 +114,9 @@ impl Protocol {
 /// The state of the background task.
 pub(crate) struct Driver {
     protocol: Protocol,
+    /// The origin of the session's time.
     started: Instant,
+    /// The time at which the session has asked for a tick.
     wake_at: Option<Instant>,
     pool: Pool,
     calls: mpsc::UnboundedReceiver<Call>,
@@ -122,6 +124,7 @@ pub(crate) struct Driver {
     waiting: HashMap<Ticket, oneshot::Sender<Reply>>,
     /// Callers of `resolve`. Several may wait for the same ticket.
     resolving: HashMap<Ticket, Vec<oneshot::Sender<Reply>>>,
+    /// Callers of `close`, which wait until the driver ends.
     closers: Vec<oneshot::Sender<()>>,
     closed: bool,
     /// True if responses have arrived since the last `Locate` call.
@@ -140,12 +143,13 @@ impl Driver {
         let now = Instant::now();
         let (sender, events) = mpsc::unbounded_channel();
         let pool = Pool::new(options, signing.is_some(), sender, now);
-        let session = Options::new(rand::random());
+        let session_options = Options::new(rand::random());
+        let protocol = match signing {
+            None => Protocol::Plain(Box::new(Session::new(session_options))),
+            Some(signing) => Protocol::Signed(Box::new(signing.session(session_options)), signing),
+        };
         Driver {
-            protocol: match signing {
-                None => Protocol::Plain(Box::new(Session::new(session))),
-                Some(signing) => Protocol::Signed(Box::new(signing.session(session)), signing),
-            },
+            protocol,
             started: now,
             wake_at: None,
             pool,
@@ -164,9 +168,11 @@ impl Driver {
 
     /// Runs until the session is closed.
     pub(crate) async fn run(mut self) {
-        let (mut calls, mut events) = (Vec::new(), Vec::new());
-        let mut handles = true;
+        let mut calls = Vec::new();
+        let mut events = Vec::new();
+        let mut has_handles = true;
         while !self.closed {
+            // Start the work that is due.
             let now = Instant::now();
             for event in self.census.decide(&mut self.pool, now) {
                 self.on_event(event);
@@ -178,13 +184,16 @@ impl Driver {
             }
             let locate_at = self.active.then_some(self.locate_at);
             let ask_at = self.leader_watch.poll(now, &self.pool);
-            let wake_at =
-                [self.wake_at, pool_at, locate_at, ask_at, self.census.deadline(now)].into_iter().flatten().min();
-            let sleep = tokio::time::sleep_until(wake_at.unwrap_or(now + Duration::from_secs(60)).into());
+
+            // Wait for calls, events or the earliest timer.
+            let timers = [self.wake_at, pool_at, locate_at, ask_at, self.census.deadline(now)];
+            let earliest = timers.into_iter().flatten().min();
+            let sleep = tokio::time::sleep_until(earliest.unwrap_or(now + Duration::from_secs(60)).into());
             tokio::select! {
-                count = self.calls.recv_many(&mut calls, BATCH), if handles => {
+                count = self.calls.recv_many(&mut calls, BATCH), if has_handles => {
+                    // The queue returns no call only after the last handle has been dropped.
                     if count == 0 {
-                        handles = false;
+                        has_handles = false;
                         let deadline = self.micros(Instant::now() + CLOSE_TIMEOUT);
                         self.step(Input::Close { deadline });
                     }
@@ -192,6 +201,8 @@ impl Driver {
                 _ = self.events.recv_many(&mut events, BATCH) => {}
                 () = sleep => {}
             }
+
+            // Handle what has arrived.
             for event in events.drain(..) {
                 let concerns_pool = !matches!(event, Event::Signed { .. } | Event::Answers { .. });
                 self.on_event(event);
@@ -209,10 +220,14 @@ impl Driver {
                 self.wake_at = None;
                 self.step(Input::Tick);
             }
+
+            // Send only at the end of the batch, so that its requests share frames.
             self.pool.flush();
             self.with_signed(SignedSession::flush);
             self.seek_quorum();
         }
+
+        // The closed session still answers the calls that are left in the queue.
         self.calls.close();
         while let Ok(call) = self.calls.try_recv() {
             self.on_call(call);
@@ -222,6 +237,7 @@ impl Driver {
         }
     }
 
+    /// Converts an instant to the session's time.
     fn micros(&self, at: Instant) -> Micros {
         u64::try_from(at.saturating_duration_since(self.started).as_micros()).unwrap_or(u64::MAX)
     }
@@ -317,16 +333,20 @@ impl Driver {
     /// Switches to the leader if it is connected. Otherwise the current replica forwards the requests.
     fn on_located(&mut self, target: Target, located: &Located) {
         if let Protocol::Signed(..) = self.protocol {
-            return self.pool.suggested(target, located, Instant::now());
+            self.pool.suggested(target, located, Instant::now());
+            return;
         }
         // A newly connected replica may have older information than the current target.
         let trusted = self.protocol.session().target().is_none_or(|current| current == target);
         self.pool.located(located, trusted, Instant::now());
-        if let Some(leader) = self.pool.leader().filter(|leader| trusted || *leader == target) {
+
+        let Some(leader) = self.pool.leader() else { return };
+        if trusted || leader == target {
             self.step(Input::Prefer { target: leader });
         }
     }
 
+    /// Asks the session's current replica for the leader and the voters.
     fn locate(&mut self, now: Instant) {
         self.active = false;
         self.locate_at = now + LOCATE_INTERVAL;
@@ -335,6 +355,7 @@ impl Driver {
         }
     }
 
+    /// Converts a response for the session, and tells the pool the replica's status and its hint at the leader.
     fn answer(&mut self, target: Target, result: Option<v1::response::Result>, now: Instant) -> Answer {
         let refusal = match convert::answer(result) {
             Ok(convert::Answer::Outcome(outcome)) => {
@@ -353,10 +374,9 @@ impl Driver {
             }
         };
         debug!(?target, reason = refusal.reason.as_str_name(), refusal.message, "request refused");
-        self.pool.record_status(
-            target,
-            if refusal.message.is_empty() { refusal.reason.as_str_name() } else { &refusal.message },
-        );
+        let status = if refusal.message.is_empty() { refusal.reason.as_str_name() } else { &refusal.message };
+        self.pool.record_status(target, status);
+
         let kind = match refusal.reason {
             Reason::Overloaded => RefusalKind::Overloaded,
             Reason::WrongService => RefusalKind::Foreign,
@@ -376,12 +396,15 @@ impl Driver {
         Answer::Refused(Refusal { kind, never_proposed: refusal.never_proposed, leader })
     }
 
+    /// Passes an input to the session of either fault model, and carries out its actions.
     fn step(&mut self, input: Input) {
         let now = self.micros(Instant::now());
         let Protocol::Plain(session) = &mut self.protocol else {
             return self.with_signed(|session, now| session.step(now, input));
         };
-        let (mut unsent, mut forgotten) = (Vec::new(), Vec::new());
+
+        let mut unsent = Vec::new();
+        let mut forgotten = Vec::new();
         for action in session.step(now, input) {
             match action {
                 Action::Send { target, id, timeout, operation } => {
@@ -390,11 +413,16 @@ impl Driver {
                         unsent.push((target, id));
                     }
                 }
-                Action::Complete { ticket, outcome } => forgotten.extend(self.complete(ticket, outcome, None, false)),
+                Action::Complete { ticket, outcome } => {
+                    if let Some(abandoned) = self.complete(ticket, outcome, None, false) {
+                        forgotten.push(abandoned);
+                    }
+                }
                 Action::WakeAt(at) => self.wake_at = Some(self.started + Duration::from_micros(at)),
                 Action::Closed => self.closed = true,
             }
         }
+
         // Sending fails only if the target went down just now.
         for (target, id) in unsent {
             self.step(Input::Disconnected { target, unsent: vec![id] });
@@ -433,19 +461,31 @@ impl Driver {
                 None => self.pool.tried(),
             },
         };
-        let is_denied =
-            !tried.is_empty() && (self.pool.is_denied() || matches!(self.obstacle(), Some(Obstacle::Fork(_))));
+        let has_failed = !tried.is_empty();
+        let is_denied = has_failed && (self.pool.is_denied() || matches!(self.obstacle(), Some(Obstacle::Fork(_))));
         let resolvable = matches!(outcome, Outcome::Unknown { reason: UnknownReason::Unconfirmed });
         let request = if resolvable { self.protocol.session().request_id(ticket) } else { None };
+
         let resolvers = self.resolving.remove(&ticket);
         // A caller of `resolve` holds the ticket and may ask again, even if it has stopped waiting.
         let mut delivered = resolvers.is_some();
-        for waiting in resolvers.into_iter().flatten().chain(self.waiting.remove(&ticket)) {
-            let (outcome, tried, proof) = (outcome.clone(), tried.clone(), proof.take());
-            delivered |=
-                waiting.send(Reply { outcome, tried, request, proof, is_recalled, is_denied, started: None }).is_ok();
+        let callers = resolvers.into_iter().flatten().chain(self.waiting.remove(&ticket));
+        for caller in callers {
+            let reply = Reply {
+                outcome: outcome.clone(),
+                tried: tried.clone(),
+                request,
+                // Only the first caller gets the proof.
+                proof: proof.take(),
+                is_recalled,
+                is_denied,
+                started: None,
+            };
+            if caller.send(reply).is_ok() {
+                delivered = true;
+            }
         }
-        (resolvable && !delivered).then_some(ticket)
+        if resolvable && !delivered { Some(ticket) } else { None }
     }
 }
 

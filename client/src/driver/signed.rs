@@ -14,9 +14,13 @@ impl Driver {
     /// frame, so a frame for each caller would cost far more than this pause.
     pub(super) async fn gather(&mut self, calls: &mut Vec<Call>) {
         tokio::task::yield_now().await;
-        calls.extend(std::iter::from_fn(|| self.calls.try_recv().ok()).take(BATCH));
+        for _ in 0..BATCH {
+            let Ok(call) = self.calls.try_recv() else { break };
+            calls.push(call);
+        }
     }
 
+    /// Records the replica's status, and passes its response to the session.
     pub(super) fn on_response(&mut self, target: Target, response: Response, status: Option<&str>) {
         self.active = true;
         match (&response, status) {
@@ -45,9 +49,9 @@ impl Driver {
 
     /// Looks for more voters while a receipt lacks a quorum, as those of release 0.1.1 do.
     pub(super) fn seek_quorum(&mut self) {
-        if let (Protocol::Signed(session, _), Some(Obstacle::Unconfirmed(_))) = (&self.protocol, self.obstacle())
-            && !self.pool.is_connecting()
-        {
+        let Protocol::Signed(session, _) = &self.protocol else { return };
+        let lacks_quorum = matches!(session.obstacle(), Some(Obstacle::Unconfirmed(_)));
+        if lacks_quorum && !self.pool.is_connecting() {
             self.pool.fan_out(session.history().newest().quorum(), Instant::now());
             self.describe_endpoints();
         }
@@ -57,19 +61,28 @@ impl Driver {
     pub(super) fn with_signed(&mut self, call: impl FnOnce(&mut SignedSession, Micros) -> Vec<SignedAction>) {
         let now = self.micros(Instant::now());
         let Protocol::Signed(session, signing) = &mut self.protocol else { return };
-        let (actions, mut forgotten) = (call(session, now), Vec::new());
-        // A program may exit as soon as its call completes.
+        let actions = call(session, now);
+        // Store the membership changes first, because a program may exit as soon as its call completes.
         signing.remember(session);
+
+        let mut forgotten = Vec::new();
         for action in actions {
             match action {
                 SignedAction::Send { target, number, timeout, frame } => {
                     let service_id = self.pool.service().map(|id| convert::id_bytes(id.as_bytes())).unwrap_or_default();
-                    let (timeout_ms, frame) = (timeout_ms(timeout), frame.as_bytes().clone());
-                    self.pool.submit(target, v1::SubmitRequest { id: number.0, service_id, timeout_ms, frame });
+                    let request = v1::SubmitRequest {
+                        id: number.0,
+                        service_id,
+                        timeout_ms: timeout_ms(timeout),
+                        frame: frame.as_bytes().clone(),
+                    };
+                    self.pool.submit(target, request);
                 }
                 SignedAction::FetchEpochs { target, number, epoch } => self.pool.fetch_epochs(target, number, epoch),
                 SignedAction::Complete { ticket, outcome, proof, is_recalled } => {
-                    forgotten.extend(self.complete(ticket, outcome, proof, is_recalled));
+                    if let Some(abandoned) = self.complete(ticket, outcome, proof, is_recalled) {
+                        forgotten.push(abandoned);
+                    }
                 }
                 SignedAction::Invalid { target, error } => self.on_invalid_receipt(target, &error.to_string()),
                 SignedAction::WakeAt(at) => self.wake_at = Some(self.started + Duration::from_micros(at)),

@@ -31,32 +31,40 @@ const REPAIR_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The wait if no replica can give any.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Sends an inquiry, which changes nothing, and returns the encoded reply.
 pub(crate) async fn inquire(client: &Client, token: Option<&str>, inquiry: &Inquiry) -> Result<Bytes, MachineError> {
     let request = inquiry.encode();
+    // Decoding checks the limits, so an invalid request is rejected before it is sent.
     Inquiry::decode(&request).map_err(rejected)?;
     send(client, token, request, false).await
 }
 
+/// Sends a control request, and returns the encoded reply.
 pub(crate) async fn change(client: &Client, token: Option<&str>, control: &Control) -> Result<Bytes, MachineError> {
     let request = control.encode();
     Control::decode(&request).map_err(rejected)?;
-    send(client, token, request, control.authority() == Authority::Admin).await.map_err(|error| match error {
-        MachineError::Client(ClientError::Unanswered { waited, tried }) => {
-            MachineError::ChangeUnconfirmed { waited, tried }
+
+    let is_admin = control.authority() == Authority::Admin;
+    match send(client, token, request, is_admin).await {
+        // Unlike an inquiry, a change without an answer may have taken effect.
+        Err(MachineError::Client(ClientError::Unanswered { waited, tried })) => {
+            Err(MachineError::ChangeUnconfirmed { waited, tried })
         }
-        error => error,
-    })
+        result => result,
+    }
 }
 
 /// Makes a repair, and returns the number of things that it has applied to.
 pub(crate) async fn repair(client: &Client, token: Option<&str>, repair: Repair) -> Result<u64, MachineError> {
     let control = Control::Repair(rand::random(), repair);
     check_size(&control.encode())?;
-    let reply = change(&client.with_timeout(client.timeout().min(REPAIR_TIMEOUT_MAX)), token, &control).await?;
+    let timeout = client.timeout().min(REPAIR_TIMEOUT_MAX);
+    let reply = change(&client.with_timeout(timeout), token, &control).await?;
     let count = str::from_utf8(&reply).ok().and_then(|digits| digits.parse().ok());
     count.ok_or_else(|| ClientError::Reply { reason: "the reply to a repair is not a number".to_owned() }.into())
 }
 
+/// Sends an encoded request, and repeats it while the service is busy.
 async fn send(client: &Client, token: Option<&str>, request: Bytes, is_admin: bool) -> Result<Bytes, MachineError> {
     let mut retry = Retry::within(client.timeout());
     loop {
@@ -72,7 +80,8 @@ async fn send(client: &Client, token: Option<&str>, request: Bytes, is_admin: bo
 }
 
 async fn send_signed(client: &Client, request: Bytes, is_admin: bool, retry: &Retry) -> Result<Bytes, MachineError> {
-    let submission = Submission::Control { request, sequence: is_admin.then(admin_sequence) };
+    let sequence = if is_admin { Some(admin_sequence()) } else { None };
+    let submission = Submission::Control { request, sequence };
     let (ticket, reply) = client.submit(submission, retry.deadline.into_std(), false).await?;
     match reply.outcome {
         Outcome::Rejected { reason: Rejection::Failed { failure } } => Err(MachineError::Failed(failure)),
@@ -81,6 +90,7 @@ async fn send_signed(client: &Client, request: Bytes, is_admin: bool, retry: &Re
     }
 }
 
+/// Tries the replicas of a crash-tolerant service in turn, until one has a result or refuses the request for good.
 async fn send_unsigned(
     client: &Client,
     token: Option<&str>,
@@ -89,11 +99,14 @@ async fn send_unsigned(
 ) -> Result<Bytes, MachineError> {
     let bearer = token.map(|token| format!("Bearer {token}").parse::<AsciiMetadataValue>()).transpose();
     let bearer = bearer.map_err(|_| rejected("the admin token has characters that a header cannot hold"))?;
-    let (mut rotation, mut attempt_timeout) = (Rotation::default(), ATTEMPT_TIMEOUT);
+
+    let mut rotation = Rotation::default();
+    let mut attempt_timeout = ATTEMPT_TIMEOUT;
     loop {
-        if let Some(replica) = rotation.next(client.replicas().await.ok_or(ClientError::Closed)?) {
-            let (mut request, stub) =
-                (replica.request(v1::MachineRequest { body: body.clone() }), &stub(&replica.channel));
+        let replicas = client.replicas().await.ok_or(ClientError::Closed)?;
+        if let Some(replica) = rotation.next(replicas) {
+            let mut request = replica.request(v1::MachineRequest { body: body.clone() });
+            let stub = &stub(&replica.channel);
             let timeout = attempt_timeout.min(retry.remaining());
             if let Some(bearer) = &bearer {
                 request.metadata_mut().insert("authorization", bearer.clone());
@@ -106,8 +119,10 @@ async fn send_unsigned(
                 },
                 true = is_deposed(client, &replica) => Status::unavailable("another replica leads now"),
             };
+
             match status.code() {
                 Code::DeadlineExceeded | Code::Cancelled => attempt_timeout = attempt_timeout.saturating_mul(2),
+                // Only the client's own service can refuse the request for good.
                 _ if !replica.has_sent(&status) => {}
                 Code::PermissionDenied | Code::Unauthenticated => {
                     return Err(MachineError::Failed(denial::from_status(&status)));
@@ -129,17 +144,26 @@ async fn send_unsigned(
 /// In the Byzantine model it believes only a majority, or a faulty one could make the worker fill the log with reads.
 pub(crate) async fn await_outbox(client: &Client, revision: u64) {
     let replicas = client.replicas().await.map(|replicas| replicas.connected).unwrap_or_default();
-    let liars = if client.signing.is_some() { replicas.len().saturating_sub(1) / 2 } else { 0 };
+    let liars_max = if client.signing.is_some() { replicas.len().saturating_sub(1) / 2 } else { 0 };
     let mut calls = FuturesUnordered::new();
     for replica in &replicas {
-        let (mut stub, request) = (stub(&replica.polls), replica.request(v1::OutboxRevision { revision }));
+        let mut stub = stub(&replica.polls);
+        let request = replica.request(v1::OutboxRevision { revision });
         calls.push(async move { stub.await_outbox(request).await });
     }
+
     let wait = async {
         let mut claims = 0;
-        while claims <= liars {
-            let Some(response) = calls.next().await else { return tokio::time::sleep(POLL_INTERVAL).await };
-            claims += usize::from(response.is_ok_and(|response| response.get_ref().revision > revision));
+        while claims <= liars_max {
+            let Some(response) = calls.next().await else {
+                // Too few replicas have news. The pause keeps the caller from spinning.
+                tokio::time::sleep(POLL_INTERVAL).await;
+                return;
+            };
+            let has_passed = response.is_ok_and(|response| response.get_ref().revision > revision);
+            if has_passed {
+                claims += 1;
+            }
         }
     };
     let _ = tokio::time::timeout(AWAIT_MAX, wait).await;

@@ -25,7 +25,7 @@ pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The age at which an attempt at the leader starts to watch for a new leader.
 const LATE: Duration = Duration::from_millis(250);
 
-/// Sets `is_replayed` for each attempt that gets a result.
+/// Makes a call with a key, and retries it until the timeout. Sets `is_replayed` for each attempt that gets a result.
 pub(super) async fn call(
     client: &Client,
     key: &str,
@@ -37,7 +37,9 @@ pub(super) async fn call(
     if client.signing.is_some() {
         return call_signed(client, Bytes::copy_from_slice(key.as_bytes()), body, is_replayed).await;
     }
-    let (mut retry, mut rotation) = (Retry::within(client.timeout()), Rotation::default());
+
+    let mut retry = Retry::within(client.timeout());
+    let mut rotation = Rotation::default();
     let mut timeout = ATTEMPT_TIMEOUT;
     // Once an attempt may have reached a log, only a result that the service recorded under the key settles the call. A
     // replica can propose an attempt twice, so any other result leaves the second copy free to execute.
@@ -70,10 +72,15 @@ pub(super) async fn call(
                 Ok(Err(failure)) => return Err(MachineError::Failed(failure)),
                 Err(status) => {
                     let is_ours = replica.has_sent(&status);
-                    if let Some(error) = refusal(&status).filter(|_| is_ours && !uncertain) {
+                    if is_ours
+                        && !uncertain
+                        && let Some(error) = refusal(&status)
+                    {
                         return Err(error);
                     }
-                    uncertain |= !status.metadata().contains_key(NEVER_PROPOSED);
+                    if !status.metadata().contains_key(NEVER_PROPOSED) {
+                        uncertain = true;
+                    }
                     if matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled) {
                         timeout = timeout.saturating_mul(2);
                     }
@@ -90,12 +97,13 @@ pub(super) async fn call(
             break;
         }
     }
-    let (waited, tried) = (client.timeout().saturating_sub(retry.remaining()), rotation.tried());
-    Err(if uncertain {
-        MachineError::Unconfirmed { waited, tried }
-    } else {
-        ClientError::NeverSent { waited, tried }.into()
-    })
+
+    let waited = client.timeout().saturating_sub(retry.remaining());
+    let tried = rotation.tried();
+    if uncertain {
+        return Err(MachineError::Unconfirmed { waited, tried });
+    }
+    Err(ClientError::NeverSent { waited, tried }.into())
 }
 
 /// Returns true once `replica` is late and no longer the leader, and false if that cannot become known.
@@ -105,6 +113,7 @@ pub(super) async fn is_deposed(client: &Client, replica: &Replica) -> bool {
     client.await_replacement(leader).await
 }
 
+/// Makes a call with a key through the session of a Byzantine service.
 async fn call_signed(client: &Client, key: Bytes, body: Bytes, is_replayed: &mut bool) -> Result<Bytes, MachineError> {
     let mut retry = Retry::within(client.timeout());
     // After an eviction, only a result that the service recorded under the key settles the call.
@@ -118,7 +127,9 @@ async fn call_signed(client: &Client, key: Bytes, body: Bytes, is_replayed: &mut
             submitted => submitted?,
         };
         *is_replayed = reply.is_recalled;
-        let (is_retried, failure) = match &reply.outcome {
+
+        // An outcome that does not settle the call may allow a retry, and may have a failure to report.
+        let (may_retry, failure) = match &reply.outcome {
             Outcome::Committed { reply } => return Ok(reply.clone()),
             Outcome::Rejected { reason: Rejection::Failed { failure } } => match failure.code {
                 FailureCode::Busy => (true, Some(failure.clone())),
@@ -131,11 +142,14 @@ async fn call_signed(client: &Client, key: Bytes, body: Bytes, is_replayed: &mut
                 (*reason == UnknownReason::Evicted, None)
             }
         };
-        if is_retried && retry.pause().await {
+        if may_retry && retry.pause().await {
             continue;
         }
+
+        if uncertain {
+            return Err(unconfirmed(client, &retry, reply.tried));
+        }
         return match failure {
-            _ if uncertain => Err(unconfirmed(client, &retry, reply.tried)),
             Some(failure) => Err(MachineError::Failed(failure)),
             None => Ok(outcome_of(ticket, reply, client.timeout())?),
         };
@@ -147,12 +161,17 @@ fn unconfirmed(client: &Client, retry: &Retry, tried: String) -> MachineError {
 }
 
 fn metadata_value(key: &str) -> Result<AsciiMetadataValue, ClientError> {
-    let valid = (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_graphic());
-    key.parse().ok().filter(|_| valid).ok_or_else(|| ClientError::Rejected {
-        reason: format!("an idempotency key consists of 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters"),
-    })
+    let has_valid_length = (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len());
+    let is_valid = has_valid_length && key.bytes().all(|byte| byte.is_ascii_graphic());
+    match key.parse() {
+        Ok(value) if is_valid => Ok(value),
+        _ => Err(ClientError::Rejected {
+            reason: format!("an idempotency key consists of 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters"),
+        }),
+    }
 }
 
+/// Sends the call to one replica. The inner result is the service's, and the outer error is that of the gRPC call.
 async fn attempt(
     replica: &Replica,
     key: &AsciiMetadataValue,

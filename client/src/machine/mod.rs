@@ -70,7 +70,9 @@ impl Machine {
     pub async fn call_with_key_marked(&self, key: &str, body: impl Into<Bytes>) -> Marked {
         let mut is_replayed = false;
         let result = keyed::call(&self.0, key, body.into(), &mut is_replayed).await;
-        Marked { is_replayed: is_replayed && matches!(result, Ok(_) | Err(MachineError::Failed(_))), result }
+        // If the call has ended without a result, the flag may be left from an earlier attempt.
+        let has_result = matches!(result, Ok(_) | Err(MachineError::Failed(_)));
+        Marked { is_replayed: is_replayed && has_result, result }
     }
 
     /// Performs a linearizable read and returns the reply.
@@ -106,7 +108,11 @@ impl Machine {
         let rejected = |reason: String| MachineError::from(ClientError::Rejected { reason });
         let parsed: PublicKey = key.parse().map_err(|_| rejected("a key has 64 hexadecimal digits".to_owned()))?;
         let reply = control::change(&self.0, None, &Control::TrustGateway(parsed.0, is_trusted)).await?;
-        if *reply == [1] { Ok(()) } else { Err(rejected(format!("{parsed} is not an authorized client key"))) }
+        let is_authorized = *reply == [1];
+        if !is_authorized {
+            return Err(rejected(format!("{parsed} is not an authorized client key")));
+        }
+        Ok(())
     }
 
     /// Returns the client keys that may act for users and guests, in hexadecimal. The admin key always may.
@@ -115,7 +121,8 @@ impl Machine {
     /// See [`MachineError`].
     pub async fn gateways(&self) -> Result<Vec<String>, MachineError> {
         let keys = control::inquire(&self.0, None, &Inquiry::Gateways).await?;
-        Ok(keys.as_chunks().0.iter().map(|key| PublicKey(*key).to_string()).collect())
+        let (keys, _) = keys.as_chunks();
+        Ok(keys.iter().map(|key| PublicKey(*key).to_string()).collect())
     }
 
     /// Returns the number of the last call in a Byzantine service. While it stays the same, so does the state.
@@ -124,8 +131,10 @@ impl Machine {
     /// See [`MachineError`].
     pub async fn sequence(&self) -> Result<u64, MachineError> {
         let reply = control::inquire(&self.0, None, &Inquiry::Sequence).await?;
-        let malformed = |_| ClientError::Reply { reason: "the reply is not the number of a call".to_owned() }.into();
-        (*reply).try_into().map(u64::from_be_bytes).map_err(malformed)
+        let Ok(bytes) = <[u8; 8]>::try_from(&*reply) else {
+            return Err(ClientError::Reply { reason: "the reply is not the number of a call".to_owned() }.into());
+        };
+        Ok(u64::from_be_bytes(bytes))
     }
 
     /// Returns the calls that deliver and manage the machine's messages.
@@ -148,14 +157,19 @@ impl Machine {
     }
 
     /// Sends a write or a read through the session. Each attempt after a `Busy` failure is a new request.
-    async fn submit(&self, body: Bytes, write: bool) -> Result<Bytes, MachineError> {
+    async fn submit(&self, body: Bytes, is_write: bool) -> Result<Bytes, MachineError> {
         check_size(&body)?;
         let mut retry = Retry::within(self.0.timeout());
         loop {
-            let (ticket, body, deadline) = (self.0.ticket(), body.clone(), retry.deadline.into_std());
-            let reply = self.0.send(ticket, |reply| match write {
-                true => Call::Execute { ticket, body, deadline, reply },
-                false => Call::Read { ticket, body, deadline, reply },
+            let ticket = self.0.ticket();
+            let body = body.clone();
+            let deadline = retry.deadline.into_std();
+            let reply = self.0.send(ticket, |reply| {
+                if is_write {
+                    Call::Execute { ticket, body, deadline, reply }
+                } else {
+                    Call::Read { ticket, body, deadline, reply }
+                }
             });
             match reply.await? {
                 Reply { outcome: Outcome::Rejected { reason: Rejection::Failed { failure } }, .. } => {
@@ -192,7 +206,8 @@ impl Retry {
         if self.remaining() < 2 * self.delay {
             return false;
         }
-        tokio::time::sleep(self.delay.mul_f64(rand::random_range(0.5..=1.0))).await;
+        let jitter = rand::random_range(0.5..=1.0);
+        tokio::time::sleep(self.delay.mul_f64(jitter)).await;
         self.delay = (2 * self.delay).min(Self::DELAY_MAX);
         true
     }

@@ -29,10 +29,10 @@ impl Poller {
         let status = read(client, Request::MachineStatus, decode_machine_status).await?;
         let position = after.unwrap_or(status.last_event);
         if position < status.compacted_event {
-            // The events from before a restore are below that number.
+            // The events from before a restore are below that number, so only a read shows whether they are gone.
             read_page(client, position).await?;
         } else {
-            check(position, status.compacted_event, status.last_event)?;
+            check_position(position, status.compacted_event, status.last_event)?;
         }
         Ok((Poller { read_at: Instant::now(), pause: PAUSE_MIN }, position))
     }
@@ -45,7 +45,8 @@ impl Poller {
         let page = read_page(client, position).await?;
         self.pause = if page.events.is_empty() { (2 * self.pause).min(PAUSE_MAX) } else { PAUSE_MIN };
         let has_more = page.events.last().is_some_and(|event| event.sequence < page.last);
-        self.read_at = Instant::now() + if has_more { Duration::ZERO } else { self.pause };
+        let delay = if has_more { Duration::ZERO } else { self.pause };
+        self.read_at = Instant::now() + delay;
         Ok(page.events)
     }
 }
@@ -53,12 +54,13 @@ impl Poller {
 async fn read_page(client: &Client, position: u64) -> Result<EventPage, WatchError> {
     let page = read(client, Request::Events(position), EventPage::decode).await?;
     if page.events.is_empty() {
-        check(position, page.compacted, page.last)?;
+        check_position(position, page.compacted, page.last)?;
     }
     Ok(page)
 }
 
-fn check(position: u64, compacted: u64, last: u64) -> Result<(), WatchError> {
+/// Fails unless a watch can continue after `position`, which must be between `compacted` and `last`.
+fn check_position(position: u64, compacted: u64, last: u64) -> Result<(), WatchError> {
     if position < compacted {
         Err(WatchError::Compacted { position, compacted })
     } else if position > last {

@@ -107,11 +107,18 @@ pub struct Watch {
 
 impl Watch {
     pub(super) async fn start(client: Client, options: WatchOptions) -> Result<Self, WatchError> {
-        let (received, rotation) = (VecDeque::new(), Rotation::default());
-        let mut watch = Watch { client, options, received, stream: None, rotation, poller: None };
+        let mut watch = Watch {
+            client,
+            options,
+            received: VecDeque::new(),
+            stream: None,
+            rotation: Rotation::default(),
+            poller: None,
+        };
         if watch.client.signing.is_some() {
             let (poller, position) = Poller::start(&watch.client, watch.options.after).await?;
-            (watch.poller, watch.options.after) = (Some(poller), Some(position));
+            watch.poller = Some(poller);
+            watch.options.after = Some(position);
         } else {
             watch.connect(&mut Retry::within(watch.client.timeout())).await?;
         }
@@ -121,7 +128,10 @@ impl Watch {
     /// Returns the resume token. [`next`](Self::next) has returned every matching event up to this sequence number, and
     /// no later one.
     pub fn position(&self) -> u64 {
-        self.received.front().map_or(self.options.after.unwrap_or(0), |event| event.sequence - 1)
+        match self.received.front() {
+            Some(undelivered) => undelivered.sequence - 1,
+            None => self.options.after.unwrap_or(0),
+        }
     }
 
     /// Waits for the next event. Dropping the future loses no event.
@@ -134,9 +144,13 @@ impl Watch {
                 return Ok(event);
             }
             if let Some(poller) = &mut self.poller {
-                for event in poller.next_page(&self.client, self.options.after.unwrap_or(0)).await? {
+                let events = poller.next_page(&self.client, self.options.after.unwrap_or(0)).await?;
+                for event in events {
                     self.options.after = Some(event.sequence);
-                    self.received.extend(event.topic.starts_with(&self.options.topic_prefix).then_some(event));
+                    // Unlike a stream, a page has the events of all topics.
+                    if event.topic.starts_with(&self.options.topic_prefix) {
+                        self.received.push_back(event);
+                    }
                 }
                 continue;
             }
@@ -159,6 +173,7 @@ impl Watch {
         }
     }
 
+    /// Queues the events that are new, and advances the position.
     fn receive(&mut self, response: v1::WatchResponse) {
         let mut position = self.options.after.unwrap_or(0);
         for event in response.events {
@@ -170,6 +185,7 @@ impl Watch {
         self.options.after = Some(position.max(response.position));
     }
 
+    /// Tries the replicas in turn until one has started a stream at the current position.
     async fn connect(&mut self, retry: &mut Retry) -> Result<(), WatchError> {
         loop {
             let replicas = self.client.replicas().await.ok_or(WatchError::Closed)?;
@@ -234,21 +250,25 @@ async fn open(
     }
 }
 
+/// Decides whether a replica's refusal of a watch at `position` is final.
 async fn classify(status: &Status, position: u64, channel: Channel) -> OpenError {
     let refused = |reason: &str| OpenError::Final(WatchError::Refused { reason: reason.to_owned() });
     match status.code() {
         // The same code stands for a position that is too old and for one that is too new.
-        Code::OutOfRange => match AdminClient::new(channel).status(v1::StatusRequest {}).await {
-            Ok(response) => match response.into_inner().machine.unwrap_or_default() {
-                machine if position > machine.last_event => refused(status.message()),
-                machine if position < machine.compacted_event => {
-                    OpenError::Final(WatchError::Compacted { position, compacted: machine.compacted_event })
-                }
+        Code::OutOfRange => {
+            let machine = match AdminClient::new(channel).status(v1::StatusRequest {}).await {
+                Ok(response) => response.into_inner().machine.unwrap_or_default(),
+                Err(status) => return OpenError::Transient(describe_status(&status)),
+            };
+            if position > machine.last_event {
+                refused(status.message())
+            } else if position < machine.compacted_event {
+                OpenError::Final(WatchError::Compacted { position, compacted: machine.compacted_event })
+            } else {
                 // The status is older than the state that refused the watch.
-                _ => OpenError::Transient(status.message().to_owned()),
-            },
-            Err(status) => OpenError::Transient(describe_status(&status)),
-        },
+                OpenError::Transient(status.message().to_owned())
+            }
+        }
         Code::InvalidArgument => refused(status.message()),
         Code::PermissionDenied => OpenError::Final(WatchError::Denied(denial::from_status(status))),
         Code::Unimplemented => OpenError::Transient("the replica's release does not support watches".to_owned()),

@@ -3,6 +3,17 @@
 //! The pool resolves the configured endpoints and the voter addresses that replicas report. It keeps a connection open
 //! to each, so that a failover never waits for one. Connections are made in the background, so an unreachable address
 //! delays no call.
+//!
+//! A *name* resolves to addresses, and each address has a *peer*, which the session knows by its [`Target`]. A client
+//! that was given one name may have this state after a replica has reported a voter:
+//!
+//! ```text
+//! names  kv:7400       configured   10.0.0.1:7400, 10.0.0.2:7400
+//!        kv-2.kv:7400  reported     10.0.0.3:7400
+//! peers  Target(0)     10.0.0.1:7400   Up
+//!        Target(1)     10.0.0.2:7400   Down, until its next attempt
+//!        Target(2)     10.0.0.3:7400   Connecting
+//! ```
 
 mod signed;
 
@@ -51,6 +62,7 @@ struct Peer {
     /// True for a further connection to the address of another peer.
     is_extra: bool,
     state: State,
+    /// The number of connections that have failed or ended since one was last established.
     failures: u32,
     /// The number of consecutive TLS failures.
     denials: u32,
@@ -78,11 +90,18 @@ impl fmt::Display for PeerStatus {
     }
 }
 
+impl Peer {
+    fn is_up(&self) -> bool {
+        matches!(self.state, State::Up { .. })
+    }
+}
+
+/// The state of a peer's connection. Requests wait in `queued` until the next [`Pool::flush`].
 #[derive(Debug)]
 enum State {
     Down { retry_at: Instant },
     Connecting { task: AbortHandle },
-    Up { link: Link, task: AbortHandle, outbox: Vec<v1::Request> },
+    Up { link: Link, task: AbortHandle, queued: Vec<v1::Request> },
 }
 
 /// A `host:port` name and the addresses to which it resolves.
@@ -93,6 +112,7 @@ struct Name {
     /// The peer that reported the name, in the Byzantine model.
     reporter: Option<Target>,
     addresses: Vec<SocketAddr>,
+    /// The error of the last lookup. The addresses of an earlier lookup remain.
     error: Option<String>,
     looking_up: bool,
     lookup_at: Instant,
@@ -151,26 +171,31 @@ impl Pool {
 
     /// Returns the connected peers.
     pub(crate) fn targets(&self) -> Vec<Target> {
-        self.peers
-            .iter()
-            .filter(|(_, peer)| matches!(peer.state, State::Up { .. }))
-            .map(|(target, _)| *target)
-            .collect()
+        self.peers.iter().filter(|(_, peer)| peer.is_up()).map(|(target, _)| *target).collect()
     }
 
     /// Returns the connections, for calls that bypass the session.
     pub(crate) fn replicas(&self) -> Replicas {
         let leader = self.leader();
         let mut peers: Vec<_> = self.peers.iter().collect();
+        // The leader comes first, because false sorts before true.
         peers.sort_by_key(|(target, _)| Some(**target) != leader);
-        let connected = peers.into_iter().filter_map(|(target, Peer { address, state, .. })| {
-            let State::Up { link, .. } = state else { return None };
-            let (name, leader) = (self.name_of(*address), leader.filter(|leader| leader == target));
-            let (channel, polls, clock) = (link.channel.clone(), link.polls.clone(), link.clock.clone());
-            Some(Replica { name, address: *address, channel, polls, clock, service: self.service, leader })
-        });
+
+        let mut connected = Vec::new();
+        for (target, peer) in peers {
+            let State::Up { link, .. } = &peer.state else { continue };
+            connected.push(Replica {
+                name: self.name_of(peer.address),
+                address: peer.address,
+                channel: link.channel.clone(),
+                polls: link.polls.clone(),
+                clock: link.clock.clone(),
+                service: self.service,
+                leader: leader.filter(|leader| leader == target),
+            });
+        }
         Replicas {
-            connected: connected.collect(),
+            connected,
             tls: self.routes.tls().cloned(),
             denied_attempts: self.denied_attempts,
             tried: self.tried(),
@@ -179,12 +204,14 @@ impl Pool {
 
     /// Returns true if TLS has failed repeatedly at every known address, so that a call need not wait for its deadline.
     pub(crate) fn is_denied(&self) -> bool {
-        let is_known = |name: &Name| !name.addresses.is_empty() || name.error.is_some();
+        // A name that has not been looked up yet may lead to a replica that accepts the client.
+        let is_looked_up = |name: &Name| !name.addresses.is_empty() || name.error.is_some();
         !self.peers.is_empty()
             && self.peers.values().all(|peer| peer.denials >= DENIALS_MIN)
-            && self.names.values().all(is_known)
+            && self.names.values().all(is_looked_up)
     }
 
+    /// Returns an address as the application knows it, which is the name of its route if it has one.
     fn name_of(&self, address: SocketAddr) -> String {
         self.routes.address_of(address).map_or_else(|| address.to_string(), str::to_owned)
     }
@@ -197,15 +224,15 @@ impl Pool {
     /// Returns a connected peer to which the name `address` resolves.
     pub(crate) fn connected_at(&self, address: &str) -> Option<Target> {
         let addresses = &self.names.get(address)?.addresses;
-        let up = |peer: &Peer| matches!(peer.state, State::Up { .. }) && addresses.contains(&peer.address);
-        self.peers.iter().find(|(_, peer)| up(peer)).map(|(target, _)| *target)
+        let (target, _) = self.peers.iter().find(|(_, peer)| peer.is_up() && addresses.contains(&peer.address))?;
+        Some(*target)
     }
 
     /// Queues a request until the next [`flush`](Self::flush). Returns false if the peer is not connected.
     pub(crate) fn push(&mut self, target: Target, request: v1::Request) -> bool {
         match self.peers.get_mut(&target).map(|peer| &mut peer.state) {
-            Some(State::Up { outbox, .. }) => {
-                outbox.push(request);
+            Some(State::Up { queued, .. }) => {
+                queued.push(request);
                 true
             }
             Some(State::Down { .. } | State::Connecting { .. }) | None => false,
@@ -215,10 +242,10 @@ impl Pool {
     /// Sends the queued requests.
     pub(crate) fn flush(&mut self) {
         for peer in self.peers.values_mut() {
-            if let State::Up { link, outbox, .. } = &mut peer.state
-                && !outbox.is_empty()
+            if let State::Up { link, queued, .. } = &mut peer.state
+                && !queued.is_empty()
             {
-                link.send(std::mem::take(outbox));
+                link.send(std::mem::take(queued));
             }
         }
     }
@@ -236,9 +263,10 @@ impl Pool {
             return false;
         }
         debug!(address = %peer.address, "connected");
-        (peer.failures, peer.denials) = (0, 0);
+        peer.failures = 0;
+        peer.denials = 0;
         peer.last_status = PeerStatus::Connected;
-        peer.state = State::Up { link, task, outbox: Vec::new() };
+        peer.state = State::Up { link, task, queued: Vec::new() };
         true
     }
 
@@ -268,22 +296,25 @@ impl Pool {
     pub(crate) fn down(&mut self, target: Target, Cause { reason, is_denial }: Cause, now: Instant) -> Vec<AttemptId> {
         let Some(peer) = self.peers.get_mut(&target) else { return Vec::new() };
         debug!(address = %peer.address, reason, "disconnected");
-        let max_delay = if self.names.values().any(|name| name.configured && name.addresses.contains(&peer.address)) {
-            RECONNECT_MAX
-        } else {
-            RECONNECT_REPORTED_MAX
-        };
+
+        let is_configured = self.names.values().any(|name| name.configured && name.addresses.contains(&peer.address));
+        let max_delay = if is_configured { RECONNECT_MAX } else { RECONNECT_REPORTED_MAX };
         let delay = RECONNECT_MIN.saturating_mul(1 << peer.failures.min(16)).min(max_delay);
         peer.failures += 1;
         peer.denials = if is_denial { peer.denials.saturating_add(1) } else { 0 };
         peer.last_status = PeerStatus::Other(reason);
-        let state = std::mem::replace(&mut peer.state, State::Down { retry_at: now + delay });
+        let old_state = std::mem::replace(&mut peer.state, State::Down { retry_at: now + delay });
+
+        // The replica may come back at another address, so the names are looked up again soon.
         for name in self.names.values_mut().filter(|name| name.error.is_none()) {
             name.lookup_at = name.lookup_at.min(now + LOOKUP_MISSING);
         }
-        self.denied_attempts += u64::from(self.is_denied());
-        match state {
-            State::Up { outbox, .. } => outbox.into_iter().map(|request| AttemptId(request.id)).collect(),
+        if self.is_denied() {
+            self.denied_attempts += 1;
+        }
+
+        match old_state {
+            State::Up { queued, .. } => queued.into_iter().map(|request| AttemptId(request.id)).collect(),
             State::Down { .. } | State::Connecting { .. } => Vec::new(),
         }
     }
@@ -319,6 +350,7 @@ impl Pool {
             }
             Err(error) => entry.error = Some(error),
         }
+
         let known: BTreeSet<SocketAddr> = self.peers.values().map(|peer| peer.address).collect();
         let wanted: BTreeSet<SocketAddr> =
             self.names.values().flat_map(|name| name.addresses.iter().copied()).collect();
@@ -326,7 +358,7 @@ impl Pool {
             self.add_peer(*address, false, now);
         }
         // An address to which no name resolves any more stays in use until its connection fails.
-        self.peers.retain(|_, peer| wanted.contains(&peer.address) || matches!(peer.state, State::Up { .. }));
+        self.peers.retain(|_, peer| wanted.contains(&peer.address) || peer.is_up());
         self.plan_lookup(name, now);
     }
 
@@ -338,14 +370,14 @@ impl Pool {
         self.next_target += 1;
     }
 
+    /// Schedules the next lookup of a name.
     fn plan_lookup(&mut self, name: &str, now: Instant) {
-        let up = |address: &SocketAddr| {
-            self.peers.values().any(|peer| peer.address == *address && matches!(peer.state, State::Up { .. }))
-        };
         let Some(entry) = self.names.get(name) else { return };
-        let complete = entry.addresses.iter().all(up);
+        let is_connected =
+            |address: &SocketAddr| self.peers.values().any(|peer| peer.address == *address && peer.is_up());
+        let are_all_connected = entry.addresses.iter().all(is_connected);
         let delay = match (entry.configured, &entry.error) {
-            (_, None) if complete => LOOKUP_COMPLETE,
+            (_, None) if are_all_connected => LOOKUP_COMPLETE,
             (false, Some(_)) => LOOKUP_REPORTED_FAILED,
             (true, Some(_)) | (_, None) => LOOKUP_MISSING,
         };
@@ -376,14 +408,14 @@ impl Pool {
             }
         }
         for (target, peer) in &mut self.peers {
-            if let State::Down { retry_at } = peer.state {
-                if retry_at <= now {
-                    let (tls, events) = (self.routes.tls().cloned(), self.events.clone());
-                    let task = connection::start(*target, peer.address, tls, self.service, self.is_signed, events);
-                    peer.state = State::Connecting { task };
-                } else {
-                    due_at(retry_at);
-                }
+            let State::Down { retry_at } = peer.state else { continue };
+            if retry_at <= now {
+                let tls = self.routes.tls().cloned();
+                let events = self.events.clone();
+                let task = connection::start(*target, peer.address, tls, self.service, self.is_signed, events);
+                peer.state = State::Connecting { task };
+            } else {
+                due_at(retry_at);
             }
         }
         next
@@ -444,6 +476,7 @@ fn separator(text: &str) -> &'static str {
     if text.is_empty() { "" } else { ", " }
 }
 
+/// Starts a lookup, whose result arrives as [`Event::Resolved`]. If the routes decide, it arrives at once.
 fn look_up(name: String, way: Way, events: mpsc::UnboundedSender<Event>) {
     let known = match way {
         Way::Route(address) => Some(Ok(vec![address])),

@@ -25,7 +25,7 @@ impl Name {
 
 impl Peer {
     fn is_untried(&self) -> bool {
-        self.failures == 0 && !matches!(self.state, State::Up { .. })
+        self.failures == 0 && !self.is_up()
     }
 }
 
@@ -38,20 +38,29 @@ impl Pool {
         if !self.is_configured(reporter) {
             return;
         }
-        let is_withdrawn = |name: &String, owner: Target| {
-            (owner == reporter || !self.peers.contains_key(&owner))
-                && !located.voters.contains(name)
-                && self.connected_at(name).is_none()
+
+        // Drop the names that the reporter no longer lists. It may also drop those of a peer that has left the pool.
+        let is_withdrawn = |name: &String, entry: &Name| {
+            let Some(owner) = entry.reporter else { return false };
+            let may_withdraw = owner == reporter || !self.peers.contains_key(&owner);
+            may_withdraw && !located.voters.contains(name) && self.connected_at(name).is_none()
         };
-        let withdrawn = self.names.iter().filter(|(name, it)| it.reporter.is_some_and(|by| is_withdrawn(name, by)));
-        for name in withdrawn.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+        let withdrawn: Vec<String> =
+            self.names.iter().filter(|(name, entry)| is_withdrawn(name, entry)).map(|(name, _)| name.clone()).collect();
+        for name in withdrawn {
             self.names.remove(&name);
         }
+
+        // A reporter may hold no more names than a service can have voters.
         let owned = self.names.values().filter(|name| name.reporter == Some(reporter)).count();
-        let new = located.voters.iter().filter(|name| !self.names.contains_key(*name));
-        for name in new.take(BYZANTINE_VOTERS_MAX.saturating_sub(owned)).collect::<Vec<_>>() {
+        let room = BYZANTINE_VOTERS_MAX.saturating_sub(owned);
+        let unknown = located.voters.iter().filter(|name| !self.names.contains_key(*name));
+        let accepted: Vec<&String> = unknown.take(room).collect();
+        for name in accepted {
             self.add_name(name, false, now);
-            self.names.entry(name.clone()).and_modify(|name| name.reporter = Some(reporter));
+            if let Some(entry) = self.names.get_mut(name) {
+                entry.reporter = Some(reporter);
+            }
         }
     }
 
@@ -62,12 +71,15 @@ impl Pool {
         if connected.len() >= quorum || self.peers.values().any(|peer| peer.is_extra) {
             return;
         }
-        let endpoints = connected.iter().filter(|it| self.is_configured(**it)).map(|it| self.peers[it].address);
-        for address in endpoints.cycle().take(FAN_OUT * quorum).collect::<Vec<_>>() {
+        let configured = connected.iter().filter(|target| self.is_configured(**target));
+        let endpoints = configured.map(|target| self.peers[target].address);
+        let extra_addresses: Vec<_> = endpoints.cycle().take(FAN_OUT * quorum).collect();
+        for address in extra_addresses {
             self.add_peer(address, true, now);
         }
     }
 
+    /// Returns true if a configured name resolves to the peer. A further connection does not count.
     fn is_configured(&self, target: Target) -> bool {
         let Some(peer) = self.peers.get(&target).filter(|peer| !peer.is_extra) else { return false };
         self.names.values().any(|name| name.configured && name.addresses.contains(&peer.address))
@@ -85,8 +97,9 @@ impl Pool {
 
     /// Returns the number of configured names and addresses that are being tried for the first time.
     pub(crate) fn untried_endpoints(&self) -> usize {
-        self.names.values().filter(|name| name.configured && name.is_untried()).count()
-            + self.peers.iter().filter(|(target, peer)| peer.is_untried() && self.is_configured(**target)).count()
+        let names = self.names.values().filter(|name| name.configured && name.is_untried());
+        let peers = self.peers.iter().filter(|(target, peer)| peer.is_untried() && self.is_configured(**target));
+        names.count() + peers.count()
     }
 
     /// Returns whether a peer is being tried for the first time.

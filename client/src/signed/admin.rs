@@ -10,8 +10,8 @@ use lockstep_session::{Outcome, Rejection};
 use lockstep_types::council::REQUESTED_SNAPSHOT_PAUSE_MS;
 use lockstep_types::limits::{CODE_CHUNK_BYTES, PACKED_CODE_BYTES_MAX};
 use lockstep_types::{
-    Change, ChangeError, CodeId, CodeLimits, Command, Epoch, FailedMigration, Failure, FailureCode, Genesis, Height,
-    ImportReply, ImportStep, MachineStatus, Slot,
+    Change, ChangeError, CodeId, CodeLimits, Command, Configuration, Epoch, FailedMigration, Failure, FailureCode,
+    Genesis, Height, ImportReply, ImportStep, MachineStatus, Slot,
 };
 use lockstep_wire::Membership;
 use thiserror::Error;
@@ -102,10 +102,8 @@ impl SignedAdmin {
     /// # Errors
     /// See [`SignedAdminError`].
     pub async fn client_keys(&self) -> Result<Vec<PublicKey>, SignedAdminError> {
-        self.client
-            .inspect(Request::ClientKeys, |reply| decode_client_keys(&reply))
-            .await?
-            .map_err(SignedAdminError::Failed)
+        let result = self.client.inspect(Request::ClientKeys, |reply| decode_client_keys(&reply)).await?;
+        result.map_err(SignedAdminError::Failed)
     }
 
     /// Returns the state machine's code, events and timers.
@@ -148,43 +146,57 @@ impl SignedAdmin {
         expected: Epoch,
     ) -> Result<(Membership, Slot), SignedAdminError> {
         let before = self.membership().await?;
+
         // A signed change for a future epoch would stay valid, so the change is checked before it is signed.
         let applied = match before.configuration.heir(&change) {
             Some(_) if !self.has_council().await? => Err(ChangeError::TooFewVoters),
             _ => before.configuration.apply(&change),
         };
-        let after = match applied {
-            _ if before.configuration.holds(&change) => before,
-            Err(error) => return Err(refused(format!("the membership change is not allowed: {error}"))),
-            Ok(_) if before.configuration.epoch() != expected => before,
-            Ok(configuration) => {
-                match self.send(Request::ChangeMembers { change, epoch: expected }, self.client.timeout()).await? {
-                    (Ok(()), proof) => {
-                        // A receipt of the new epoch adds the change to the credentials, which the admin hands out.
-                        let client = self.client.with_timeout(self.client.timeout().min(NEW_EPOCH_TIMEOUT));
-                        let _ = client.inspect(Request::MachineStatus, Ok).await;
-                        Membership { configuration, height: proof.receipt.statement.height, settled: true }
-                    }
-                    // The receipt may be that of a repetition.
-                    (Err(failure), proof) if proof.receipt.statement.epoch == expected => {
-                        return Err(SignedAdminError::Failed(failure));
-                    }
-                    (Err(_), proof) => self.membership_in(&proof),
-                }
+        let after = if before.configuration.holds(&change) {
+            before
+        } else {
+            let configuration =
+                applied.map_err(|error| refused(format!("the membership change is not allowed: {error}")))?;
+            if before.configuration.epoch() == expected {
+                self.send_change(change, expected, configuration).await?
+            } else {
+                before
             }
         };
+
+        // Unless the change is in effect by now, the service is in another epoch than the caller expected.
         let slot = match change {
             Change::AddStandby { replica } => after.configuration.slot_of(replica),
             Change::Promote { slot } | Change::Remove { slot } => Some(slot),
         };
-        match slot.filter(|_| after.configuration.holds(&change)) {
-            Some(slot) => Ok((after, slot)),
-            None => {
-                let (found, expected) = (after.configuration.epoch().get(), expected.get());
-                Err(refused(format!(
-                    "the membership change is for epoch {expected}, but the service is in epoch {found}"
-                )))
+        if let Some(slot) = slot
+            && after.configuration.holds(&change)
+        {
+            return Ok((after, slot));
+        }
+        let found = after.configuration.epoch().get();
+        let expected = expected.get();
+        Err(refused(format!("the membership change is for epoch {expected}, but the service is in epoch {found}")))
+    }
+
+    /// Sends a change that leads from `epoch` to `configuration`, and returns the membership that follows the attempt.
+    async fn send_change(
+        &self,
+        change: Change,
+        epoch: Epoch,
+        configuration: Configuration,
+    ) -> Result<Membership, SignedAdminError> {
+        let (result, proof) = self.send(Request::ChangeMembers { change, epoch }, self.client.timeout()).await?;
+        match result {
+            Ok(()) => {
+                // A receipt of the new epoch adds the change to the credentials, which the admin hands out.
+                let client = self.client.with_timeout(self.client.timeout().min(NEW_EPOCH_TIMEOUT));
+                let _ = client.inspect(Request::MachineStatus, Ok).await;
+                Ok(Membership { configuration, height: proof.receipt.statement.height, settled: true })
             }
+            Err(failure) if proof.receipt.statement.epoch == epoch => Err(SignedAdminError::Failed(failure)),
+            // A failure in another epoch may be that of a repetition, whose first attempt has made the change.
+            Err(_) => Ok(self.membership_in(&proof)),
         }
     }
 
@@ -202,17 +214,21 @@ impl SignedAdmin {
     /// See [`SignedAdminError`].
     pub async fn take_snapshot(&self) -> Result<Height, SignedAdminError> {
         // A council's service spaces snapshots out. Any that follows the first refusal is as good as a new one.
-        let (deadline, mut asked_at) = (Instant::now() + self.client.timeout() + SNAPSHOT_PAUSE, None);
+        let deadline = Instant::now() + self.client.timeout() + SNAPSHOT_PAUSE;
+        let mut first_refusal = None;
         loop {
             let (result, proof) = self.send(Request::Command(Command::Snapshot), self.client.timeout()).await?;
             let height = proof.receipt.statement.height;
             match result {
                 Ok(()) => return Ok(height),
                 Err(failure) if failure.code == FailureCode::Busy && Instant::now() < deadline => {
-                    let last = str::from_utf8(&failure.detail).ok().and_then(|last| last.parse().ok()).map(Height::new);
-                    let asked_at = *asked_at.get_or_insert(height);
-                    if let Some(last) = last.filter(|last| *last >= asked_at) {
-                        return Ok(last);
+                    let refused_at = *first_refusal.get_or_insert(height);
+                    // The detail of the refusal is the height of the last snapshot.
+                    let digits = str::from_utf8(&failure.detail).unwrap_or_default();
+                    if let Ok(last_snapshot) = digits.parse().map(Height::new)
+                        && last_snapshot >= refused_at
+                    {
+                        return Ok(last_snapshot);
                     }
                     // The service sends no event when the pause between snapshots ends, so the client polls.
                     tokio::time::sleep(SNAPSHOT_PAUSE / 20).await;
@@ -252,10 +268,14 @@ impl SignedAdmin {
             return Ok(());
         }
         if let Some(draft) = self.client.draft() {
-            Command::upload(id, &file, CODE_CHUNK_BYTES).for_each(|chunk| draft.add(chunk.encode()));
+            for chunk in Command::upload(id, &file, CODE_CHUNK_BYTES) {
+                draft.add(chunk.encode());
+            }
             return Ok(());
         }
-        for chunk in Command::upload(id, &file, CODE_CHUNK_BYTES).collect::<Vec<_>>() {
+
+        let chunks: Vec<_> = Command::upload(id, &file, CODE_CHUNK_BYTES).collect();
+        for chunk in chunks {
             self.execute(Request::Command(chunk)).await?;
         }
         if is_stored().await? { Ok(()) } else { Err(SignedAdminError::Failed(FailureCode::Conflict.into())) }
@@ -268,31 +288,42 @@ impl SignedAdmin {
     /// See [`SignedAdminError`]. The failure is `Conflict` if other code was activated in the meantime.
     pub async fn activate_code(&self, id: CodeId, limits: CodeLimits) -> Result<Activation, SignedAdminError> {
         if !limits.is_valid() {
-            let (steps, memory) = (CodeLimits::STEPS, CodeLimits::MEMORY_BYTES);
+            let steps = CodeLimits::STEPS;
+            let memory = CodeLimits::MEMORY_BYTES;
             return Err(refused(format!("the limits must be within {steps:?} steps and {memory:?} bytes of memory")));
         }
-        let message = format!("the service does not have the code with the SHA-256 {id}; upload it");
+
+        let not_stored = || Activation::NotStored {
+            message: format!("the service does not have the code with the SHA-256 {id}; upload it"),
+        };
         let deployment = self.machine_status().await?.deployment;
-        if deployment.active.is_some_and(|active| active.id == id) && deployment.limits == limits {
+        let is_active = deployment.active.is_some_and(|active| active.id == id);
+        if is_active && deployment.limits == limits {
             return Ok(Activation::Active);
         }
+
+        // The earlier requests of a draft may upload the code, so the replicas need not have it yet.
         let is_drafted = self.client.draft().is_some_and(|draft| !draft.requests().is_empty());
-        if deployment.stored(id).is_none() && !is_drafted {
-            return Ok(Activation::NotStored { message });
+        if !is_drafted {
+            if deployment.stored(id).is_none() {
+                return Ok(not_stored());
+            }
+            let membership = self.membership().await?;
+            if let Some(obstacle) = prepare(&self.client, &membership.configuration, id, limits).await? {
+                return Ok(obstacle);
+            }
         }
-        if !is_drafted
-            && let Some(obstacle) = prepare(&self.client, &self.membership().await?.configuration, id, limits).await?
-        {
-            return Ok(obstacle);
-        }
+
         let request = Request::Command(Command::ActivateCode { id, limits, expected_version: deployment.version });
-        let Err(failure) = self.send(request, self.client.timeout().max(ACTIVATE_CODE_TIMEOUT)).await?.0 else {
+        let timeout = self.client.timeout().max(ACTIVATE_CODE_TIMEOUT);
+        let (result, _) = self.send(request, timeout).await?;
+        let Err(failure) = result else {
             // Without a snapshot, every restart would need the replaced code again. A failure only costs that time.
             let _ = self.take_snapshot().await;
             return Ok(Activation::Active);
         };
         match failure.code {
-            FailureCode::NoCode => Ok(Activation::NotStored { message }),
+            FailureCode::NoCode => Ok(not_stored()),
             FailureCode::Busy if failure.detail.is_empty() => Ok(Activation::Compiling { message: BUSY.to_owned() }),
             FailureCode::Busy => Ok(Activation::Compiling { message: String::from_utf8_lossy(&failure.detail).into() }),
             FailureCode::Conflict | FailureCode::Unsupported | FailureCode::NotAuthorized => {
@@ -305,7 +336,8 @@ impl SignedAdmin {
     /// Executes an admin request, and returns the height of its block.
     async fn execute(&self, request: Request) -> Result<Height, SignedAdminError> {
         let (result, proof) = self.send(request, self.client.timeout()).await?;
-        result.map(|()| proof.receipt.statement.height).map_err(SignedAdminError::Failed)
+        result.map_err(SignedAdminError::Failed)?;
+        Ok(proof.receipt.statement.height)
     }
 
     /// Returns the result that the service computed for an admin request, and its proof.

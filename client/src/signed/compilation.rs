@@ -56,25 +56,30 @@ async fn ask(replica: &Replica, request: v1::PrepareCodeRequest) -> (State, Stri
         Ok(Err(status)) => (State::Unspecified, format!("is unavailable: {}", describe_status(&status))),
         Err(_) => (State::Unspecified, "does not answer".to_owned()),
     };
+    // A faulty replica can send any text, so it is shortened and loses its control characters.
     let text: String =
         text.chars().take(MESSAGE_CHARACTERS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
     (state, format!("{} {text}", replica.name))
 }
 
+/// Returns `None` if enough replicas are ready for the activation, and otherwise the reason why it must wait or fail.
 fn decide(answers: &[(State, String)], liars_max: usize) -> Option<Activation> {
     let count = |wanted| answers.iter().filter(|(state, _)| *state == wanted).count();
     // More than f replicas include a correct one. A client that reaches fewer needs all of them to agree.
     let credible = answers.len().clamp(1, liars_max + 1);
-    if count(State::Ready) >= credible.max(answers.len().saturating_sub(liars_max)) {
+    let all_but_liars = answers.len().saturating_sub(liars_max);
+    if count(State::Ready) >= credible.max(all_but_liars) {
         return None;
     }
-    let others = answers.iter().filter(|(state, _)| *state != State::Ready).map(|(_, text)| text.as_str());
-    let message =
-        if answers.is_empty() { "no replica is connected".to_owned() } else { others.collect::<Vec<_>>().join("; ") };
-    Some(match count(State::Failed) >= credible {
-        true => Activation::CompilationFailed { message },
-        false => Activation::Compiling { message },
-    })
+
+    let not_ready: Vec<&str> =
+        answers.iter().filter(|(state, _)| *state != State::Ready).map(|(_, text)| text.as_str()).collect();
+    let message = if answers.is_empty() { "no replica is connected".to_owned() } else { not_ready.join("; ") };
+    if count(State::Failed) >= credible {
+        Some(Activation::CompilationFailed { message })
+    } else {
+        Some(Activation::Compiling { message })
+    }
 }
 
 #[cfg(test)]

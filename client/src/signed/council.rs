@@ -50,15 +50,16 @@ pub(super) fn admin_request(submission: &Submission) -> Option<Bytes> {
 
 /// Adds the way to propose a request to its refusal. An operator copies that into its status, and so asks for approval.
 pub(super) fn explain_refusal(reply: &mut Reply, request: &[u8]) {
-    if let Outcome::Rejected { reason: Rejection::Failed { failure } } = &mut reply.outcome
-        && (failure.code, &*failure.detail) == (FailureCode::NotAuthorized, NOT_APPROVED.as_bytes())
-    {
-        let what = match request.len() {
-            ..=QUOTED_BYTES_MAX => format!("--request {}", hex::encode(request)),
-            _ => "-- COMMAND".to_owned(),
-        };
-        failure.detail = format!("{NOT_APPROVED}; propose it with `lockstep council propose FILE {what}`").into();
+    let Outcome::Rejected { reason: Rejection::Failed { failure } } = &mut reply.outcome else { return };
+    if failure.code != FailureCode::NotAuthorized || failure.detail != NOT_APPROVED.as_bytes() {
+        return;
     }
+    let arguments = if request.len() <= QUOTED_BYTES_MAX {
+        format!("--request {}", hex::encode(request))
+    } else {
+        "-- COMMAND".to_owned()
+    };
+    failure.detail = format!("{NOT_APPROVED}; propose it with `lockstep council propose FILE {arguments}`").into();
 }
 
 /// Returns true if a request has failed because the council has not approved it, with or without the addition of
@@ -97,15 +98,15 @@ impl SignedAdmin {
     /// See [`SignedAdminError`].
     pub async fn set_council(&self, council: Council) -> Result<(), SignedAdminError> {
         let request = Control::SetCouncil(council.clone()).encode();
-        match self.send_encoded(request, Some(admin_sequence())).await {
-            // The first attempt has ended the admin's right to make another.
-            Err(SignedAdminError::Failed(_))
-                if self.council(0).await.is_ok_and(|status| status.council == Some(council)) =>
-            {
-                Ok(())
+        let result = self.send_encoded(request, Some(admin_sequence())).await;
+        if matches!(result, Err(SignedAdminError::Failed(_))) {
+            // An earlier attempt may have succeeded, and so ended the admin's right to make another.
+            let is_set = self.council(0).await.is_ok_and(|status| status.council == Some(council));
+            if is_set {
+                return Ok(());
             }
-            result => result.map(drop),
         }
+        result.map(drop)
     }
 
     /// Submits a proposal with its [approvals](crate::proof::approve). Any authorized key may do that.
@@ -127,6 +128,7 @@ impl SignedAdmin {
         self.send_encoded(request, Some(admin_sequence())).await
     }
 
+    /// Sends an encoded control request or inquiry. A request that needs the admin's rights has a `sequence`.
     async fn send_encoded(&self, request: Bytes, sequence: Option<u64>) -> Result<Bytes, SignedAdminError> {
         let timeout = self.client.timeout();
         // A proof gives the request a frame of its own.

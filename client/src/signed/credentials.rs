@@ -58,7 +58,7 @@ pub struct Credentials {
 
 impl PartialEq for Credentials {
     fn eq(&self, other: &Self) -> bool {
-        (&self.genesis, &self.key) == (&other.genesis, &other.key)
+        self.genesis == other.genesis && self.key == other.key
     }
 }
 
@@ -89,6 +89,7 @@ impl Credentials {
     /// Makes clients store the membership changes that they learn in `directory`. If that fails, they log a warning.
     #[must_use]
     pub fn storing_epochs_in(self, directory: impl AsRef<Path>) -> Self {
+        // `absolute` rejects an empty path, which the join turns into the current directory.
         let directory = std::path::absolute(Path::new(".").join(directory));
         Credentials { directory: directory.ok().map(Arc::from), ..self }
     }
@@ -142,17 +143,28 @@ impl Credentials {
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
         builder.recursive(true).create(directory).map_err(|error| failed(directory, error))?;
 
+        // The key comes first, so that nothing is replaced in a directory that holds another key.
         let path = directory.join(Self::KEY_FILE);
-        match stage(directory, &self.key.to_pem()).and_then(|file| Ok(file.persist_noclobber(&path)?)) {
-            Ok(_) => {}
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(failed(&path, error)),
-            Err(_) if fs::read(&path).is_ok_and(|pem| parse_key(&pem).is_ok_and(|key| key == self.key)) => {}
-            Err(_) => return Err(CredentialsError::OtherKey(path)),
+        let created = stage(directory, &self.key.to_pem()).and_then(|file| Ok(file.persist_noclobber(&path)?));
+        if let Err(error) = created {
+            if error.kind() != io::ErrorKind::AlreadyExists {
+                return Err(failed(&path, error));
+            }
+            let is_same_key = fs::read(&path).is_ok_and(|pem| parse_key(&pem).is_ok_and(|key| key == self.key));
+            if !is_same_key {
+                return Err(CredentialsError::OtherKey(path));
+            }
         }
+
         self.epochs().store(directory).map_err(|error| failed(&directory.join(Self::EPOCHS_FILE), error))?;
+
         let path = directory.join(Self::GENESIS_FILE);
-        let saved = stage(directory, &genesis_to_json(&self.genesis)).and_then(|file| Ok(file.persist(&path)?));
-        saved.and_then(|_| File::open(directory)?.sync_all()).map_err(|error| failed(&path, error))
+        let save_genesis = || -> io::Result<()> {
+            let staged = stage(directory, &genesis_to_json(&self.genesis))?;
+            staged.persist(&path)?;
+            File::open(directory)?.sync_all()
+        };
+        save_genesis().map_err(|error| failed(&path, error))
     }
 
     /// Returns the genesis, from which the client verifies every answer.
@@ -196,7 +208,8 @@ impl Credentials {
 pub(super) fn stage(directory: &Path, content: &str) -> io::Result<NamedTempFile> {
     let mut file = NamedTempFile::new_in(directory)?;
     file.write_all(content.as_bytes())?;
-    file.as_file().sync_all().map(|()| file)
+    file.as_file().sync_all()?;
+    Ok(file)
 }
 
 fn parse_key(pem: &[u8]) -> Result<SecretKey, CredentialsError> {
@@ -237,21 +250,27 @@ pub fn genesis_to_json(genesis: &Genesis) -> String {
 pub fn genesis_from_json(json: impl AsRef<[u8]>) -> Result<Genesis, CredentialsError> {
     let invalid = |reason: &str| CredentialsError::Genesis(reason.to_owned());
     let file: GenesisFile = from_json(json.as_ref()).map_err(CredentialsError::Genesis)?;
-    let mut models = [FaultModel::Crash, FaultModel::Byzantine].into_iter();
+
+    let service =
+        ServiceId::parse(&file.service_id).ok_or_else(|| invalid("serviceId must be 32 hexadecimal digits"))?;
+    let fault_model = [FaultModel::Crash, FaultModel::Byzantine]
+        .into_iter()
+        .find(|model| model.to_string() == file.fault_model)
+        .ok_or_else(|| invalid("faultModel must be Crash or Byzantine"))?;
     let voters: Option<Vec<ReplicaId>> = file.voters.iter().map(|voter| ReplicaId::parse(voter)).collect();
+    let voters = voters.ok_or_else(|| invalid("each of the voters must be 32 hexadecimal digits"))?;
+
     let genesis = Genesis {
-        service: ServiceId::parse(&file.service_id)
-            .ok_or_else(|| invalid("serviceId must be 32 hexadecimal digits"))?,
-        fault_model: models
-            .find(|model| model.to_string() == file.fault_model)
-            .ok_or_else(|| invalid("faultModel must be Crash or Byzantine"))?,
-        voters: voters.ok_or_else(|| invalid("each of the voters must be 32 hexadecimal digits"))?,
+        service,
+        fault_model,
+        voters,
         machine: file.state_machine,
         sessions_max: file.sessions_max,
         reply_bytes_max: file.reply_bytes_max,
         snapshot_bytes: file.snapshot_bytes,
     };
-    genesis.validate().map(|()| genesis).map_err(|error| invalid(&error.to_string()))
+    genesis.validate().map_err(|error| invalid(&error.to_string()))?;
+    Ok(genesis)
 }
 
 pub(super) fn to_json(value: &impl Serialize) -> String {
@@ -261,6 +280,6 @@ pub(super) fn to_json(value: &impl Serialize) -> String {
 /// Parses JSON that may start with a byte order mark. The error may quote the input, so it escapes control characters.
 pub(super) fn from_json<T: for<'a> Deserialize<'a>>(json: &[u8]) -> Result<T, String> {
     let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
-    serde_json::from_slice(json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json))
-        .map_err(|error| error.to_string().chars().map(escape).collect())
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    serde_json::from_slice(json).map_err(|error| error.to_string().chars().map(escape).collect())
 }

@@ -49,10 +49,15 @@ impl Epochs {
     /// # Errors
     /// The file is malformed, or its changes do not follow from `genesis`.
     pub fn from_json(genesis: &Genesis, json: impl AsRef<[u8]>) -> Result<Self, CredentialsError> {
-        let (service, mut history) = (genesis.service, History::new(genesis));
-        for (epoch, digits) in (1..).zip(changes_in(json.as_ref(), service).map_err(CredentialsError::Epochs)?) {
-            let mut learn = || -> Result<bool, Box<dyn std::error::Error>> {
-                Ok(history.learn(service, &**VERIFIER, EpochChange::decode(hex::decode(&digits)?.into())?)?)
+        let service = genesis.service;
+        let mut history = History::new(genesis);
+        let changes = changes_in(json.as_ref(), service).map_err(CredentialsError::Epochs)?;
+        for (epoch, digits) in (1..).zip(changes) {
+            let mut learn = || -> Result<(), Box<dyn std::error::Error>> {
+                let bytes = hex::decode(&digits)?;
+                let change = EpochChange::decode(bytes.into())?;
+                history.learn(service, &**VERIFIER, change)?;
+                Ok(())
             };
             learn().map_err(|error| CredentialsError::Epochs(format!("change {epoch}: {error}")))?;
         }
@@ -87,18 +92,27 @@ impl Epochs {
     pub async fn update(&mut self, replicas: &[AdminClient]) -> Result<(), ProofError> {
         let mut history = Arc::clone(&self.history);
         // Each replica continues from its own last change, so that a longer false history cannot hide a true one.
+        // A cursor holds a replica, the epoch at which its next page starts, and the time that its calls have taken.
         let mut cursors: Vec<_> = replicas.iter().map(|replica| (replica, self.newest(), Duration::ZERO)).collect();
         while !cursors.is_empty() {
-            let (began, mut calls) = (Instant::now(), Vec::new());
+            let began = Instant::now();
+            let mut calls = Vec::new();
             for (replica, from, spent) in cursors.drain(..) {
-                calls.push(async move { (replica, from, replica.epochs(from).await, spent + began.elapsed()) });
+                calls.push(async move {
+                    let page = replica.epochs(from).await;
+                    (replica, from, page, spent + began.elapsed())
+                });
             }
+
             for (replica, from, page, spent) in join_all(calls).await {
                 let page = page.inspect_err(|error| debug!(%error, "failed to fetch membership changes"));
-                match Arc::make_mut(&mut history).learn_page(self.service, &**VERIFIER, from, page.unwrap_or_default())
-                {
+                let changes = page.unwrap_or_default();
+                match Arc::make_mut(&mut history).learn_page(self.service, &**VERIFIER, from, changes) {
                     Ok(next) => {
-                        cursors.extend((next > from && spent < REPLICA_TIME_MAX).then_some((replica, next, spent)))
+                        let has_advanced = next > from;
+                        if has_advanced && spent < REPLICA_TIME_MAX {
+                            cursors.push((replica, next, spent));
+                        }
                     }
                     Err(fork @ ProofError::Fork { .. }) => return Err(fork),
                     Err(error) => debug!(%error, address = replica.address(), "invalid membership change"),
@@ -114,7 +128,9 @@ impl Epochs {
         let path = directory.join(Credentials::EPOCHS_FILE);
         let is_ahead = || {
             let stored = fs::read(&path).ok().and_then(|json| changes_in(&json, self.service).ok());
-            self.changes().len() > stored.map_or(0, |changes| changes.len())
+            // A file that is missing or unreadable counts as empty.
+            let stored_count = stored.map_or(0, |changes| changes.len());
+            self.changes().len() > stored_count
         };
         if !is_ahead() {
             return Ok(());

@@ -17,7 +17,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use lockstep_proof::{Ed25519, Request};
 use lockstep_session::signed::{SignedOptions, SignedSession, Submission};
-use lockstep_session::{Options, Ticket};
+use lockstep_session::{Options, Outcome, Rejection, Ticket};
 use lockstep_types::{DecodeError, Failure, FaultModel};
 
 pub use self::admin::{SignedAdmin, SignedAdminError};
@@ -69,7 +69,8 @@ impl Signing {
         if self.options.sign_each_request {
             options.frame_requests_max = 1;
         }
-        let (signer, verifier) = (Arc::new(self.credentials.key().clone()), Arc::<Ed25519>::clone(&VERIFIER));
+        let signer = Arc::new(self.credentials.key().clone());
+        let verifier = Arc::<Ed25519>::clone(&VERIFIER);
         let history = self.credentials.epochs().history().clone();
         SignedSession::new(self.credentials.genesis(), signer, verifier, options).with_history(history)
     }
@@ -78,14 +79,18 @@ impl Signing {
     pub(crate) fn remember(&self, session: &SignedSession) {
         let Some(history) = session.settled_history() else { return };
         let epoch = history.newest().epoch().get();
-        if self.remembered.swap(epoch, Ordering::Relaxed) != epoch {
+        let previous = self.remembered.swap(epoch, Ordering::Relaxed);
+        if previous != epoch {
             self.credentials.remember(history);
         }
     }
 
     /// Counts an invalid receipt, and returns the endpoint's new count.
     pub(crate) fn count_invalid_receipt(&self, endpoint: &str) -> u64 {
-        *self.invalid_receipts().entry(endpoint.to_owned()).and_modify(|count| *count += 1).or_insert(1)
+        let mut counts = self.invalid_receipts();
+        let count = counts.entry(endpoint.to_owned()).or_insert(0);
+        *count += 1;
+        *count
     }
 
     fn invalid_receipts(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
@@ -95,7 +100,8 @@ impl Signing {
 
 /// Returns the lowest sequence number for an admin request, which is the wall clock in microseconds.
 pub(crate) fn admin_sequence() -> u64 {
-    u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()).unwrap_or(0)
+    let since_1970 = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(since_1970.as_micros()).unwrap_or(0)
 }
 
 impl Client {
@@ -128,11 +134,15 @@ impl Client {
                 format!("service {service} does not have the Byzantine fault model; connect without credentials");
             return Err(ClientError::Rejected { reason });
         }
-        if let Some(wanted) = options.service_id.replace(service).filter(|wanted| *wanted != service) {
+        if let Some(wanted) = options.service_id
+            && wanted != service
+        {
             return Err(ClientError::Rejected {
                 reason: format!("the credentials are for service {service}, not {wanted}"),
             });
         }
+
+        options.service_id = Some(service);
         let signing = Signing {
             credentials,
             options: signing,
@@ -172,6 +182,7 @@ impl Client {
         self.prove(Submission::Read(Request::Query(body))).await
     }
 
+    /// Submits a request, and returns its reply with the proof.
     async fn prove(&self, submission: Submission) -> Result<(Bytes, SavedReceipt), ClientError> {
         let (ticket, mut reply) = self.submit(submission, Instant::now() + self.timeout(), true).await?;
         let proof = reply.proof.take();
@@ -186,15 +197,16 @@ impl Client {
         decode: fn(Bytes) -> Result<T, DecodeError>,
     ) -> Result<Result<T, Failure>, ClientError> {
         let (ticket, reply) = self.submit(Submission::Read(request), Instant::now() + self.timeout(), false).await?;
-        if let lockstep_session::Outcome::Rejected { reason: lockstep_session::Rejection::Failed { failure } } =
-            reply.outcome
-        {
+        if let Outcome::Rejected { reason: Rejection::Failed { failure } } = reply.outcome {
             return Ok(Err(failure));
         }
-        let decoded = decode(outcome_of(ticket, reply, self.timeout())?);
-        decoded.map(Ok).map_err(|error| ClientError::Reply { reason: error.to_string() })
+        let bytes = outcome_of(ticket, reply, self.timeout())?;
+        let value = decode(bytes).map_err(|error| ClientError::Reply { reason: error.to_string() })?;
+        Ok(Ok(value))
     }
 
+    /// Passes a request to the signed session, and waits for its reply. If the credentials have a draft, an admin
+    /// request is added to that instead, and the call fails.
     pub(crate) async fn submit(
         &self,
         submission: Submission,
@@ -206,14 +218,20 @@ impl Client {
             return Err(ClientError::Rejected { reason: reason.to_owned() });
         };
         let admin_request = council::admin_request(&submission);
-        if let Some((draft, request)) = signing.credentials.draft().zip(admin_request.clone()) {
-            draft.add(request);
+        if let Some(draft) = signing.credentials.draft()
+            && let Some(request) = &admin_request
+        {
+            draft.add(request.clone());
             return Err(ClientError::Rejected { reason: "the request was added to a draft instead".to_owned() });
         }
-        let (ticket, submission) = (self.ticket(), Box::new(submission));
+
+        let ticket = self.ticket();
+        let submission = Box::new(submission);
         let mut reply =
             self.send(ticket, |reply| Call::Signed { ticket, submission, needs_proof, deadline, reply }).await?;
-        admin_request.inspect(|request| council::explain_refusal(&mut reply, request));
+        if let Some(request) = &admin_request {
+            council::explain_refusal(&mut reply, request);
+        }
         Ok((ticket, reply))
     }
 }

@@ -95,7 +95,8 @@ impl SavedReceipt {
     pub fn to_json(&self) -> String {
         let Proof { request, receipt, changes } = &*self.0;
         let epoch_changes = changes.iter().map(|change| hex::encode(change.encode())).collect();
-        let (request, receipt) = (hex::encode(request), hex::encode(receipt.encode()));
+        let request = hex::encode(request);
+        let receipt = hex::encode(receipt.encode());
         to_json(&ReceiptFile { version: VERSION, request, receipt, epoch_changes })
     }
 
@@ -133,18 +134,25 @@ impl SavedReceipt {
     /// The receipt was altered, belongs to another service, or contradicts `known`.
     pub fn verify_with(&self, genesis: &Genesis, known: &Epochs) -> Result<Proven, ReceiptError> {
         let Proof { request, receipt, changes } = &*self.0;
-        let (service, verifier, mut history) = (genesis.service, Ed25519::default(), History::new(genesis));
+        let service = genesis.service;
+        let verifier = Ed25519::default();
+
+        // Follow the receipt's own changes from the genesis to the members that must have signed it.
+        let mut own_history = History::new(genesis);
         for change in changes {
-            let epoch = history.newest().epoch();
-            let extended = verify(service, &verifier, change.clone()).and_then(|change| history.extend(&change));
-            if !extended.map_err(|error| ReceiptError::Change { epoch, error })? {
-                let error = ProofError::Epoch { found: change.header.epoch, expected: epoch };
-                return Err(ReceiptError::Change { epoch, error });
+            let epoch = own_history.newest().epoch();
+            let invalid = |error| ReceiptError::Change { epoch, error };
+            let verified = verify(service, &verifier, change.clone()).map_err(invalid)?;
+            let is_new = own_history.extend(&verified).map_err(invalid)?;
+            if !is_new {
+                return Err(invalid(ProofError::Epoch { found: change.header.epoch, expected: epoch }));
             }
         }
-        let verified = verify(service, &verifier, receipt.clone());
-        verified.and_then(|receipt| receipt.check(history.newest())).map_err(ReceiptError::Invalid)?;
-        let configuration = history.newest().clone();
+        let verified = verify(service, &verifier, receipt.clone()).map_err(ReceiptError::Invalid)?;
+        verified.check(own_history.newest()).map_err(ReceiptError::Invalid)?;
+        let configuration = own_history.newest().clone();
+
+        // Neither those changes nor the receipt's block may contradict the changes that the verifier knows.
         let mut history = known.history().clone();
         for change in changes {
             let learned = history.learn(known.service(), &verifier, change.clone());
@@ -152,7 +160,10 @@ impl SavedReceipt {
         }
         history.check_within_epoch(&receipt.statement).map_err(ReceiptError::Invalid)?;
         let newest = history.newest();
-        let current_signers = receipt.signatures.iter().filter(|it| it.signer.voter_in(newest).is_ok()).count();
+        let current_signers =
+            receipt.signatures.iter().filter(|signature| signature.signer.voter_in(newest).is_ok()).count();
+
+        // The receipt must answer the saved request.
         let digest = Digest::of(request);
         let reply = receipt.replies.iter().find(|reply| reply.request == digest).ok_or(ReceiptError::OtherRequest)?;
         if !is_final(&reply.outcome) {

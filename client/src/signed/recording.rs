@@ -43,7 +43,9 @@ impl Client {
     /// has no credentials. This includes the calls of its [`Kv`](crate::Kv) and [`Machine`](crate::Machine), and the
     /// requests that the state machine rejects. Each request gets a signature of its own.
     pub fn keeping_receipts(&self) -> Option<Self> {
-        let mut handle = self.signing.is_some().then(|| self.clone())?;
+        // Only a client with credentials gets receipts.
+        self.signing.as_ref()?;
+        let mut handle = self.clone();
         handle.recording = Some(Arc::default());
         Some(handle)
     }
