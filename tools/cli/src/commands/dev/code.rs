@@ -77,8 +77,10 @@ impl CodeSource {
     }
 
     fn record(&self, target: Target) {
-        // Without the file, `why` at worst mentions a migration that no longer matters.
-        let _ = self.record.as_ref().map(|file| fs::write(file, target.id.to_string()));
+        if let Some(file) = &self.record {
+            // Without the file, `why` at worst mentions a migration that no longer matters.
+            let _ = fs::write(file, target.id.to_string());
+        }
     }
 
     /// Reads the initial module now, so that a mistake is reported before any replica starts.
@@ -107,7 +109,8 @@ impl CodeSource {
             sleep(POLL_INTERVAL).await;
             let stamps = self.stamps();
             // A build or an editor may be halfway through its writes, so wait until the files are stable.
-            if stamps == before && stamps != self.attempted {
+            let is_stable = stamps == before;
+            if is_stable && stamps != self.attempted {
                 self.attempted.clone_from(&stamps);
                 if let Err(error) = self.upgrade(deployer, delivery).await {
                     print_event!("{error}; the old code keeps serving");
@@ -123,14 +126,16 @@ impl CodeSource {
         if settings(&service) != self.settings {
             print_event!("restart to apply the changes outside of spec.stateMachine");
         }
-        if target.is_some() {
-            delivery.apply(service.spec.destinations()).await?;
+        let Some(target) = target else {
+            return Err(CliError::Usage(format!("{} has no spec.stateMachine.wasm", self.resource.display())));
+        };
+        // The migration of the new code can send messages, so the destinations come first.
+        delivery.apply(service.spec.destinations()).await?;
+        self.record(target);
+        if self.active == Some(target) {
+            return Ok(());
         }
-        match target.inspect(|target| self.record(*target)) {
-            Some(target) if Some(target) == self.active => Ok(()),
-            Some(target) => self.deploy(deployer, target).await,
-            None => Err(CliError::Usage(format!("{} has no spec.stateMachine.wasm", self.resource.display()))),
-        }
+        self.deploy(deployer, target).await
     }
 
     async fn deploy(&mut self, deployer: &Deployer, target: Target) -> Result<(), CliError> {
@@ -140,9 +145,12 @@ impl CodeSource {
         let origin = if deployer.activate(target, notice).await? {
             String::new()
         } else {
-            let (resource, candidates) = (self.resource.clone(), self.candidates());
-            let found =
-                spawn_blocking(move || prepared.map_or_else(|| module::find(&resource, target.id, &candidates), Ok));
+            let resource = self.resource.clone();
+            let candidates = self.candidates();
+            let found = spawn_blocking(move || match prepared {
+                Some(prepared) => Ok(prepared),
+                None => module::find(&resource, target.id, &candidates),
+            });
             let (path, module) = found.await.map_err(CliError::failed)??;
             deployer.deploy(&module, target, notice).await?;
             format!(" from {}", path.display())
@@ -152,8 +160,12 @@ impl CodeSource {
         Ok(())
     }
 
+    /// Returns the files that may hold the module.
     fn candidates(&self) -> Vec<PathBuf> {
-        self.module.clone().map_or_else(|| module::beside(&self.resource), |module| vec![module])
+        match &self.module {
+            Some(module) => vec![module.clone()],
+            None => module::beside(&self.resource),
+        }
     }
 
     fn stamps(&self) -> Stamps {

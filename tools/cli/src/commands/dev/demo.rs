@@ -45,7 +45,8 @@ pub async fn run(fleet: &mut Fleet, kills: u32) -> Result<(), StopReason> {
     let stats = Arc::new(Stats::new(options.keys));
     let (stop, stopped) = watch::channel(false);
     let writing = {
-        let (client, stats) = (client.clone(), Arc::clone(&stats));
+        let client = client.clone();
+        let stats = Arc::clone(&stats);
         tokio::spawn(async move { write(&client, &options, &stats, stopped).await })
     };
     let reporter = tokio::spawn(print_progress(Arc::clone(&stats)));
@@ -77,6 +78,7 @@ async fn kill_leaders(fleet: &mut Fleet, stats: &Stats, kills: u32) -> Result<()
         let before: &ReplicaStatus = &statuses[leader];
         let started = Instant::now();
         fleet.kill(leader)?;
+        // A single replica has no successor but itself.
         if fleet.len() == 1 {
             fleet.restart(leader)?;
         }
@@ -107,16 +109,14 @@ async fn wait_for_writes(fleet: &mut Fleet, stats: &Stats, count: u64) -> Result
         }
     };
     fleet.supervise_until(reached).await?;
-    match Progress::of(stats).acknowledged {
-        acknowledged if acknowledged >= goal => Ok(()),
-        acknowledged => {
-            let missing = goal - acknowledged;
-            Err(CliError::Failed(format!(
-                "timed out after {PROGRESS_TIMEOUT:?} waiting for {missing} more writes; check the replicas' logs"
-            ))
-            .into())
-        }
+    let acknowledged = Progress::of(stats).acknowledged;
+    if acknowledged >= goal {
+        return Ok(());
     }
+    let missing = goal - acknowledged;
+    let message =
+        format!("timed out after {PROGRESS_TIMEOUT:?} waiting for {missing} more writes; check the replicas' logs");
+    Err(CliError::Failed(message).into())
 }
 
 /// The writers' progress so far.
@@ -147,6 +147,7 @@ async fn print_progress(stats: Arc<Stats>) {
     }
 }
 
+/// Prints the result of the demo, and fails unless the writes were verified.
 fn conclude(report: &Report, kills: u32) -> Result<(), CliError> {
     let Report { acknowledged, unknown, resolved_executed, resolved_cancelled, unresolved, errors, .. } = report;
     if *unknown > 0 {

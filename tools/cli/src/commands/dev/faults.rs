@@ -52,27 +52,29 @@ pub fn find(members: &Configuration, replicas: &[Observation]) -> Vec<FaultyRepl
         members.members().filter(|(_, replica)| !present.contains(replica)).map(|(slot, _)| slot).collect();
     let mut found: Vec<FaultyReplica> = Vec::new();
     for (index, observed) in replicas.iter().enumerate() {
-        if let Some(fault) = fault(members, observed) {
-            // Find the member by the ID in the response, or else by the IDs that the directory records.
-            let itself = match fault {
-                Fault::Retired(_) | Fault::Removed => observed.response.map(|status| status.replica),
-                Fault::StartFailure(_) | Fault::Lost => None,
-            };
-            let known = itself.into_iter().chain(observed.known.iter().flatten().copied());
-            let old = known.filter_map(|replica| members.slot_of(replica)).find(|slot| {
-                let its_own = itself.is_some_and(|replica| members.slot_of(replica) == Some(*slot));
-                its_own || missing.contains(slot)
-            });
-            if let Some(old) = old {
-                missing.remove(&old);
-            }
-            found.push(FaultyReplica { index, fault, old });
+        let Some(fault) = fault(members, observed) else { continue };
+        // A retired or removed replica still responds with its old ID. For the others, only the IDs that the directory
+        // records can name the member.
+        let own_id = match fault {
+            Fault::Retired(_) | Fault::Removed => observed.response.map(|status| status.replica),
+            Fault::StartFailure(_) | Fault::Lost => None,
+        };
+        let own_slot = own_id.and_then(|replica| members.slot_of(replica));
+        // A copied directory records a running replica's ID, so a recorded ID counts only if its member is missing.
+        let mut recorded_slots = observed.known.iter().flatten().filter_map(|replica| members.slot_of(*replica));
+        let old = own_slot.or_else(|| recorded_slots.find(|slot| missing.contains(slot)));
+        if let Some(old) = old {
+            missing.remove(&old);
         }
+        found.push(FaultyReplica { index, fault, old });
     }
+
     // After an earlier replacement, a directory may identify no current member. Assign it a missing member that no
     // other directory accounts for.
-    for found in found.iter_mut().filter(|found| found.old.is_none() && found.fault != Fault::Removed) {
-        found.old = missing.pop_first();
+    for faulty in &mut found {
+        if faulty.old.is_none() && faulty.fault != Fault::Removed {
+            faulty.old = missing.pop_first();
+        }
     }
     found
 }

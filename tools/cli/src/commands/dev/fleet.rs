@@ -171,10 +171,17 @@ impl Fleet {
                 advised: None,
             });
         }
-        let (directory, token) = (directory.path().to_owned(), directory.token_file());
-        let web_targets = watch::Sender::default();
-        let mut fleet =
-            Fleet { replicas, ports, directory, token, credentials: None, tls, starting: true, web_targets, signals };
+        let mut fleet = Fleet {
+            replicas,
+            ports,
+            directory: directory.path().to_owned(),
+            token: directory.token_file(),
+            credentials: None,
+            tls,
+            starting: true,
+            web_targets: watch::Sender::default(),
+            signals,
+        };
         fleet.start_due()?;
         Ok(fleet)
     }
@@ -317,6 +324,7 @@ impl Fleet {
         }
     }
 
+    /// Returns the time of the earliest scheduled start.
     fn next_start(&self) -> Option<Instant> {
         let due = |replica: &Replica| match replica.process {
             Process::Waiting { until } => Some(until),
@@ -325,6 +333,7 @@ impl Fleet {
         self.replicas.iter().filter_map(due).min()
     }
 
+    /// Reports an unexpected exit, and schedules the restart unless the replica is to stay down.
     fn handle_exit(&mut self, index: usize, status: io::Result<ExitStatus>) -> Result<(), StopReason> {
         let name = self.name(index);
         let status = status.map_err(|error| CliError::Failed(format!("failed to wait for {name}: {error}")))?;
@@ -341,22 +350,23 @@ impl Fleet {
                 replica.failures = if was_stable { 0 } else { replica.failures + 1 };
                 let reason = exit_reason(&replica.log);
                 let failed = status.code().is_some_and(|code| code != 0);
+                let keeps_failing = failed && replica.failures > 1;
                 // A replica that has just retired exits, then restarts in order to report its retirement.
-                let retired =
-                    || lockstep_replica::identity_of(&replica.data).is_some_and(|identity| identity.retired.is_some());
-                if (self.starting || failed && replica.failures > 1) && !retired() {
+                if (self.starting || keeps_failing) && !has_retired(&replica.data) {
                     replica.start_failure = Some(format!("failed to start: {reason}"));
                 }
-                let last = if failed { format!(": {reason}") } else { String::new() };
-                let message = format!("{name} exited ({status}){last}; restarting it");
-                let repeated = failed && replica.failures > 1 && replica.last_exit_message.as_ref() == Some(&message);
-                if !self.starting && !repeated {
+
+                let detail = if failed { format!(": {reason}") } else { String::new() };
+                let message = format!("{name} exited ({status}){detail}; restarting it");
+                let is_repeat = keeps_failing && replica.last_exit_message.as_ref() == Some(&message);
+                if !self.starting && !is_repeat {
                     print_event!("{message}");
                     replica.reported = ReportedHealth::Unhealthy;
                 }
                 replica.last_exit_message = Some(message);
             }
         }
+
         let backoff = match replica.failures {
             0 => Duration::ZERO,
             failures => (BACKOFF_MIN * 2_u32.saturating_pow(failures - 1)).min(BACKOFF_MAX),
@@ -365,9 +375,11 @@ impl Fleet {
         self.start_due().map_err(StopReason::from)
     }
 
+    /// Starts the replicas whose backoff has passed.
     fn start_due(&mut self) -> Result<(), CliError> {
         for index in 0..self.replicas.len() {
-            if !matches!(self.replicas[index].process, Process::Waiting { until } if until <= Instant::now()) {
+            let is_due = matches!(self.replicas[index].process, Process::Waiting { until } if until <= Instant::now());
+            if !is_due {
                 continue;
             }
             let original = self.original_of(index);
@@ -376,7 +388,8 @@ impl Fleet {
                 // Two processes with one identity would make the others reject both.
                 Some(other) => {
                     let why = format!("was not started: its data is a copy of directory r{}", other + 1);
-                    (replica.start_failure, replica.slot) = (Some(why), None);
+                    replica.start_failure = Some(why);
+                    replica.slot = None;
                     Process::Waiting { until: Instant::now() + BACKOFF_MAX }
                 }
                 None => Process::Running {
@@ -392,19 +405,21 @@ impl Fleet {
     /// If this replica's directory is a copy of another replica's, returns the index of the original.
     fn original_of(&self, index: usize) -> Option<usize> {
         let own = lockstep_replica::identity_of(&self.replicas[index].data)?;
-        let holds = |other: &usize| {
+        let has_same_identity = |other: &usize| {
             let found = lockstep_replica::identity_of(&self.replicas[*other].data);
             found.is_some_and(|found| found.replica == own.replica)
         };
         // The original is the directory in which the identity was bootstrapped. For a replica that joined later, it is
         // the directory that was created first.
-        let age = |index: usize| {
-            let bootstrapped_elsewhere =
-                own.genesis.as_ref().is_none_or(|it| it.voters.get(index) != Some(&own.replica));
+        let rank = |index: usize| {
+            let is_bootstrap_directory =
+                own.genesis.as_ref().is_some_and(|genesis| genesis.voters.get(index) == Some(&own.replica));
             let created = fs::metadata(&self.replicas[index].data).and_then(|directory| directory.created()).ok();
-            (bootstrapped_elsewhere, created, index)
+            // The lowest rank is the original's, and false sorts before true.
+            (!is_bootstrap_directory, created, index)
         };
-        (0..self.replicas.len()).filter(|other| *other != index && age(*other) < age(index)).find(holds)
+        let mut ranked_before = (0..self.replicas.len()).filter(|other| *other != index && rank(*other) < rank(index));
+        ranked_before.find(has_same_identity)
     }
 
     /// Sends SIGTERM to all replicas, and kills those that do not exit within [`STOP_TIMEOUT`].
@@ -414,14 +429,14 @@ impl Fleet {
             self.signal(index, Signal::TERM);
             self.signal(index, Signal::CONT);
         }
-        let all = async {
+        let all_exited = async {
             for replica in &mut self.replicas {
                 if let Process::Running { child, .. } = &mut replica.process {
                     let _ = child.wait().await;
                 }
             }
         };
-        if timeout(STOP_TIMEOUT, all).await.is_err() {
+        if timeout(STOP_TIMEOUT, all_exited).await.is_err() {
             for replica in &mut self.replicas {
                 if let Process::Running { child, .. } = &mut replica.process {
                     let _ = child.kill().await;
@@ -429,6 +444,11 @@ impl Fleet {
             }
         }
     }
+}
+
+/// Returns true if the identity in a data directory records a retirement.
+fn has_retired(data: &Path) -> bool {
+    lockstep_replica::identity_of(data).is_some_and(|identity| identity.retired.is_some())
 }
 
 /// Adds the admin's certificates, if the service has any.

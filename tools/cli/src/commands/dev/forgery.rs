@@ -35,7 +35,10 @@ pub async fn run(fleet: &mut Fleet) -> Result<(), StopReason> {
     }
     let writer = fleet.client(Routes::default())?;
     fleet.supervise_until(writer.kv().put(KEY, TRUTH)).await?.map_err(CliError::from)?;
-    let (liar, mut relays, mut routes) = (Liar::default(), JoinSet::new(), Vec::new());
+
+    let liar = Liar::default();
+    let mut relays = JoinSet::new();
+    let mut routes = Vec::new();
     for index in 0..fleet.len() {
         let failed = |error| CliError::Failed(format!("failed to start a relay: {error}"));
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(failed)?;
@@ -45,7 +48,8 @@ pub async fn run(fleet: &mut Fleet) -> Result<(), StopReason> {
     }
     let reader = fleet.client(Routes::new(routes).exclusive())?;
     let found = fleet.supervise_until(reader.kv().get(KEY)).await?.map_err(CliError::from)?;
-    match (liar.get(), found.is_some_and(|found| found.value == TRUTH)) {
+    let has_read_truth = found.is_some_and(|found| found.value == TRUTH);
+    match (liar.get(), has_read_truth) {
         (Some(index), true) => {
             print_line!("{} replied {LIE} instead of {TRUTH} (a relay altered its reply)", fleet.name(*index));
             print_line!("caught: the client rejected the receipt, and read {TRUTH} from another replica");
@@ -65,13 +69,18 @@ async fn serve(listener: TcpListener, replica: SocketAddr, index: usize, liar: L
 
 async fn relay(mut client: TcpStream, replica: SocketAddr, index: usize, liar: Liar) -> io::Result<()> {
     let mut replica = TcpStream::connect(replica).await?;
-    let ((mut from_client, mut to_client), (mut from_replica, mut to_replica)) = (client.split(), replica.split());
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_replica, mut to_replica) = replica.split();
     let replies = async {
         let mut buffer = vec![0; 64 << 10];
         while let length @ 1.. = from_replica.read(&mut buffer).await? {
-            let value = buffer[..length].windows(TRUTH.len()).position(|window| window == TRUTH.as_bytes());
-            if let Some(start) = value.filter(|_| *liar.get_or_init(|| index) == index) {
-                buffer[start..start + LIE.len()].copy_from_slice(LIE.as_bytes());
+            let position = buffer[..length].windows(TRUTH.len()).position(|window| window == TRUTH.as_bytes());
+            if let Some(start) = position {
+                // The first relay that sees the value becomes the liar.
+                let liar_index = *liar.get_or_init(|| index);
+                if liar_index == index {
+                    buffer[start..start + LIE.len()].copy_from_slice(LIE.as_bytes());
+                }
             }
             to_client.write_all(&buffer[..length]).await?;
         }

@@ -58,18 +58,22 @@ impl GuestLog {
     fn read_file(&mut self, replica: usize, print: &mut impl FnMut(&str)) -> io::Result<()> {
         let (path, offset) = &mut self.files[replica];
         let mut file = BufReader::new(File::open(path)?);
+        // A file that has shrunk was truncated or replaced.
         if file.get_ref().metadata()?.len() < *offset {
             *offset = 0;
         }
         file.seek(SeekFrom::Start(*offset))?;
         let mut line = Vec::new();
+        // A line without its end is still being written, and is read again next time.
         while file.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
             *offset += line.len() as u64;
             match LogEntry::parse(&line) {
                 Some(LogEntry::Start) => self.messages.restart(replica),
                 Some(LogEntry::Machine { sequence, text, stack }) if self.messages.add(replica, sequence, &text) => {
                     print(&text);
-                    stack.iter().for_each(|frame| print(&format!("    at {frame}")));
+                    for frame in stack {
+                        print(&format!("    at {frame}"));
+                    }
                 }
                 Some(LogEntry::FailedTimer { text }) if self.timers.insert(text.clone()) => print(&text),
                 Some(_) | None => {}
@@ -118,6 +122,7 @@ impl Seen {
         is_new
     }
 
+    /// Forgets how often a replica has logged each line, because its new process logs them again.
     fn restart(&mut self, replica: usize) {
         for counts in self.lines.values_mut() {
             counts.by_replica.remove(&replica);

@@ -147,6 +147,7 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
     let quota = quota::Settings::of(&service.spec).map_err(CliError::Usage)?;
     let ports = Ports::new(args.port_base, replicas).map_err(CliError::Usage)?;
     let ports = if code.is_some() { ports.with_web().map_err(CliError::Usage)? } else { ports };
+
     let dir = args.data_dir.clone().unwrap_or_else(|| Path::new(SERVICES_DIR).join(&name));
     let directory = ServiceDir::open(dir, &service).map_err(CliError::Failed)?;
     let saved = directory.genesis().map_err(CliError::Failed)?;
@@ -154,14 +155,17 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
         code.record_in(directory.path());
     }
     // A restored state contains its code.
-    if let (Some(code), None, false) = (&mut code, &saved, args.await_restore) {
+    let needs_module = saved.is_none() && !args.await_restore;
+    if needs_module && let Some(code) = &mut code {
         code.prepare()?;
     }
+
     ports.check_free().map_err(CliError::Failed)?;
     let web_port = match ports.service_web().map(|default| args.web_port.unwrap_or(default)) {
         Some(port) => Some(WebPort::prepare(port, &args.web, &service, directory.path()).await?),
         None => None,
     };
+    // The ports were free a moment ago, so one that is taken is the web port that was just bound.
     if args.web_port.is_some() && ports.check_free().is_err() {
         return Err(CliError::Usage("--web-port is one of the replicas' ports; choose another one".to_owned()));
     }
@@ -173,11 +177,18 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
     let noun = if replicas == 1 { "replica" } else { "replicas" };
     print_line!("service {name}: {replicas} {noun}, data in {}{origin}", directory.path().display());
     let started = Instant::now();
-    let machine =
-        code.zip(web_port).map(|code| (code, GuestLog::open((0..replicas).map(|index| directory.log(index)))));
+    let machine = match (code, web_port) {
+        (Some(code), Some(web_port)) => {
+            // The logs are opened before the replicas start, so that only the lines of earlier runs count as printed.
+            let log = GuestLog::open((0..replicas).map(|index| directory.log(index)));
+            Some((code, web_port, log))
+        }
+        _ => None,
+    };
     let mut fleet = Fleet::start(&directory, &service, ports, args.await_restore, tls)?;
-    let result = match (bootstrap(&service, &directory, saved, &mut fleet).await, machine) {
-        (Ok(genesis), Some(((code, web_port), mut log))) => {
+    let bootstrapped = bootstrap(&service, &directory, saved, &mut fleet).await;
+    let result = match (bootstrapped, machine) {
+        (Ok(genesis), Some((code, web_port, mut log))) => {
             let machine = (code, service.spec.destinations(), web_port);
             let result = tokio::select! {
                 ended = serve_code(&args, &genesis, quota, machine, console, &mut fleet, started) => ended,
@@ -190,6 +201,7 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
         (Ok(genesis), None) => serve(&args, &genesis, quota, console, &mut fleet, started).await,
         (Err(reason), _) => Err(reason),
     };
+
     fleet.stop().await;
     match result {
         Ok(()) => Ok(()),
@@ -246,11 +258,13 @@ async fn bootstrap(
     if genesis.fault_model == FaultModel::Byzantine {
         fleet.credentials = Some(credentials::complete(&genesis, &directory.credentials())?);
     }
+
     let mut refused = Vec::new();
-    for (index, status) in statuses.iter().enumerate().filter_map(|(index, response)| Some((index, response.as_ref()?)))
-    {
-        if status.genesis.as_ref() != Some(&genesis) && genesis.voters.contains(&status.replica) {
-            refused.extend(fleet.send_genesis(index, &genesis).await?.err());
+    for (index, response) in statuses.iter().enumerate() {
+        let Some(status) = response else { continue };
+        let needs_genesis = status.genesis.as_ref() != Some(&genesis) && genesis.voters.contains(&status.replica);
+        if needs_genesis && let Err(why) = fleet.send_genesis(index, &genesis).await? {
+            refused.push(why);
         }
     }
     if refused.len() > genesis.fault_model.tolerated(genesis.voters.len()) {
@@ -371,7 +385,9 @@ fn print_ready(
         print_line!("  certificate with the role {role} in {}", directory.display());
     }
     if !args.demo {
-        urls.iter().for_each(|(name, url)| print_line!("  {name} {url}"));
+        for (name, url) in urls {
+            print_line!("  {name} {url}");
+        }
     }
     print_line!("ready after {:.1} s", took.as_secs_f64());
     if args.demo {

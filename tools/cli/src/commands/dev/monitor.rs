@@ -6,7 +6,7 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use lockstep_client::{AdminClient, AdminError, Membership, ReplicaStatus, Role, StateDoubt};
-use lockstep_types::{FaultModel, Genesis, ReplicaId};
+use lockstep_types::{FaultModel, Genesis};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -41,22 +41,29 @@ impl Fleet {
         for (index, response) in statuses.iter_mut().enumerate() {
             let replica = &mut self.replicas[index];
             // Discard the response of a process that has exited since the request.
-            if !matches!(replica.process, Process::Running { since, .. } if since <= requested_at) {
+            let is_same_process = matches!(replica.process, Process::Running { since, .. } if since <= requested_at);
+            if !is_same_process {
                 *response = None;
             }
             let Some(status) = response else { continue };
             replica.last_response = Instant::now();
-            let message = warning(status);
-            if let Some(message) = message.as_ref().filter(|message| replica.warning.as_ref() != Some(message)) {
+
+            let current_warning = warning(status);
+            if let Some(message) = &current_warning
+                && replica.warning != current_warning
+            {
                 replica.reported = ReportedHealth::Unhealthy;
                 print_event!("{}", with_subject(&self.name(index), message));
             }
             let replica = &mut self.replicas[index];
-            replica.warning = message;
+            replica.warning = current_warning;
             replica.slot = status.slot.or(replica.slot);
+
             if status.is_ready() {
-                (replica.start_failure, replica.advised) = (None, None);
-                if std::mem::replace(&mut replica.reported, ReportedHealth::Healthy) != ReportedHealth::Healthy {
+                replica.start_failure = None;
+                replica.advised = None;
+                if replica.reported != ReportedHealth::Healthy {
+                    replica.reported = ReportedHealth::Healthy;
                     print_event!("{} is ready", self.name(index));
                 }
             }
@@ -70,9 +77,8 @@ impl Fleet {
             let replica = &self.replicas[index];
             let Process::Running { child, since, .. } = &replica.process else { continue };
             let silence = replica.last_response.max(*since).elapsed();
-            if let (Some(pid), true, ReportedHealth::Healthy | ReportedHealth::Unhealthy) =
-                (child.id(), silence >= HANG_TIMEOUT, replica.reported)
-            {
+            let is_newly_hung = silence >= HANG_TIMEOUT && replica.reported != ReportedHealth::Hung;
+            if is_newly_hung && let Some(pid) = child.id() {
                 print_event!(
                     "{} is not responding, but its process {pid} is running; if it was suspended, resume it with `kill \
                      -CONT {pid}`; if it is hung, `kill -KILL {pid}` restarts it with its data",
@@ -101,12 +107,13 @@ impl Fleet {
     ///
     /// It also waits a little for followers that are catching up, because the first command may go to any replica.
     pub async fn leader(&mut self, genesis: &Genesis, limit: Duration) -> Result<usize, StopReason> {
-        let (deadline, mut led_since) = (Instant::now() + limit, None);
+        let deadline = Instant::now() + limit;
+        let mut led_since = None;
         loop {
             let statuses = self.poll().await?;
             if let Some((index, _)) = ready_leader(&statuses) {
                 let is_catching_up =
-                    |it: &ReplicaStatus| !it.is_ready() && it.genesis.is_some() && it.retired.is_none();
+                    |status: &ReplicaStatus| !status.is_ready() && status.genesis.is_some() && status.retired.is_none();
                 let waited = led_since.get_or_insert_with(Instant::now).elapsed();
                 if waited >= FOLLOWERS_TIMEOUT || !statuses.iter().flatten().any(is_catching_up) {
                     self.starting = false;
@@ -126,16 +133,23 @@ impl Fleet {
 
     /// Fails if the state of every replica is known and the usable members do not form a quorum.
     fn check_quorum(&self, statuses: &[Option<ReplicaStatus>], genesis: &Genesis) -> Result<(), CliError> {
-        let newest = newest(statuses);
-        let members = newest.map_or_else(|| genesis.configuration(), |newest| newest.configuration.clone());
+        let members = match newest_membership(statuses) {
+            Some(membership) => membership.configuration.clone(),
+            None => genesis.configuration(),
+        };
         let mut present = Vec::new();
         for (response, replica) in statuses.iter().zip(&self.replicas) {
             match response {
                 Some(status) if status.retired.is_some() || status.genesis.is_none() => {}
                 // A replica that is still loading its log may know of a newer membership.
                 Some(status) if status.membership.is_none() => return Ok(()),
-                Some(status) => present.extend(members.slot_of(status.replica)),
+                Some(status) => {
+                    if let Some(slot) = members.slot_of(status.replica) {
+                        present.push(slot);
+                    }
+                }
                 None if replica.start_failure.is_some() => {}
+                // This replica may still be starting.
                 None => return Ok(()),
             }
         }
@@ -179,10 +193,12 @@ impl Fleet {
         if statuses.iter().all(Option::is_some) {
             return Ok(statuses.into_iter().flatten().collect());
         }
-        let descriptions = self.descriptions(&statuses);
-        let missing =
-            descriptions.into_iter().zip(&statuses).filter(|(_, response)| response.is_none()).map(|(text, _)| text);
-        let missing: Vec<String> = missing.collect();
+        let mut missing = Vec::new();
+        for (description, response) in self.descriptions(&statuses).into_iter().zip(&statuses) {
+            if response.is_none() {
+                missing.push(description);
+            }
+        }
         Err(CliError::Failed(format!("cannot bootstrap the service without all replicas: {}", missing.join("; "))))
     }
 
@@ -221,11 +237,14 @@ impl Fleet {
             if !statuses.iter().any(not_ready) {
                 return Ok(statuses.into_iter().flatten().collect());
             }
-            let descriptions: Vec<String> = self.descriptions(&statuses);
-            let missing =
-                || descriptions.iter().zip(&statuses).filter(|(_, response)| not_ready(response)).map(|(text, _)| text);
+
+            let mut missing = Vec::new();
+            for (description, response) in self.descriptions(&statuses).into_iter().zip(&statuses) {
+                if not_ready(response) {
+                    missing.push(description);
+                }
+            }
             if started.elapsed() >= limit {
-                let missing: Vec<&str> = missing().map(String::as_str).collect();
                 return Err(CliError::Failed(format!(
                     "timed out after {limit:?} waiting for all replicas before {before}: {}",
                     missing.join("; ")
@@ -234,8 +253,8 @@ impl Fleet {
             }
             if !printed && started.elapsed() >= NOTICE_DELAY {
                 printed = true;
-                let names: Vec<&str> = missing().filter_map(|text| text.split(' ').next()).collect();
-                let missing: Vec<&str> = missing().map(String::as_str).collect();
+                // Each description starts with the replica's name.
+                let names: Vec<&str> = missing.iter().filter_map(|text| text.split(' ').next()).collect();
                 print_line!("waiting for {} before {before}: {}", names.join(" and "), missing.join("; "));
             }
             self.advise(&statuses)?;
@@ -247,22 +266,23 @@ impl Fleet {
     /// away, kills its process so that a new replica starts in its place.
     fn advise(&mut self, statuses: &[Option<ReplicaStatus>]) -> Result<(), StopReason> {
         let Some((_, leader)) = ready_leader(statuses) else { return Ok(()) };
-        let Some(newest) = newest(statuses) else { return Ok(()) };
-        let voters = leader.genesis.as_ref().map(|genesis| genesis.voters.clone()).unwrap_or_default();
-        let on_disk = |replica: &Replica| lockstep_replica::identity_of(&replica.data).map(|found| found.replica);
-        let known_ids = |(index, (response, replica)): (usize, (&'_ Option<ReplicaStatus>, &'_ Replica))| {
-            [response.is_none().then(|| on_disk(replica)).flatten(), voters.get(index).copied()]
-        };
-        let known: Vec<[Option<ReplicaId>; 2]> =
-            statuses.iter().zip(&self.replicas).enumerate().map(known_ids).collect();
-        let observed: Vec<Observation> = (statuses.iter().zip(&self.replicas).zip(known))
-            .map(|((response, replica), known)| Observation {
+        let Some(membership) = newest_membership(statuses) else { return Ok(()) };
+        let first_voters = leader.genesis.as_ref().map(|genesis| genesis.voters.clone()).unwrap_or_default();
+        let mut observed = Vec::new();
+        for (index, (response, replica)) in statuses.iter().zip(&self.replicas).enumerate() {
+            let id_on_disk = match response {
+                Some(_) => None,
+                None => lockstep_replica::identity_of(&replica.data).map(|identity| identity.replica),
+            };
+            let id_in_genesis = first_voters.get(index).copied();
+            observed.push(Observation {
                 response: response.as_ref(),
                 start_failure: replica.start_failure.as_deref(),
-                known,
-            })
-            .collect();
-        for found in faults::find(&newest.configuration, &observed) {
+                known: [id_on_disk, id_in_genesis],
+            });
+        }
+
+        for found in faults::find(&membership.configuration, &observed) {
             let is_gone = self.replicas[found.index].data.try_exists().is_ok_and(|exists| !exists);
             match found.fault {
                 Fault::Retired(_) | Fault::Removed if is_gone => self.send_sigkill(found.index)?,
@@ -274,6 +294,7 @@ impl Fleet {
         Ok(())
     }
 
+    /// Prints the commands that replace a replica, unless the same advice was the last one printed for it.
     fn advise_on(&mut self, FaultyReplica { index, fault, old }: FaultyReplica) {
         let advice = (fault, old);
         let replica = &mut self.replicas[index];
@@ -284,7 +305,8 @@ impl Fleet {
         let (fault, old) = advice;
         replica.slot = old.or(replica.slot);
         replica.reported = ReportedHealth::Unhealthy;
-        let (name, replica) = (self.name(index), &self.replicas[index]);
+        let name = self.name(index);
+        let replica = &self.replicas[index];
         // The user is already running the replacement commands.
         if fault == Fault::Lost && before.is_some_and(|(before, _)| before.must_move_directory()) {
             print_event!("{name} restarted with an empty directory and is waiting to be added");
@@ -332,16 +354,20 @@ impl Fleet {
         let mut last_leader = None;
         loop {
             let statuses = self.poll().await?;
-            if let Some((index, leader)) = ready_leader(&statuses)
-                && last_leader.replace(index).is_some_and(|before| before != index)
-            {
-                print_event!("{} is the leader of view {}", self.name(index), leader.view);
+            if let Some((index, leader)) = ready_leader(&statuses) {
+                let has_changed = last_leader.is_some_and(|before| before != index);
+                if has_changed {
+                    print_event!("{} is the leader of view {}", self.name(index), leader.view);
+                }
+                last_leader = Some(index);
             }
             self.report_hung_replicas();
             self.publish_web_targets(&statuses);
             self.advise(&statuses)?;
             web.publish(self);
-            if let Ok(Some(request)) = self.supervise_until(timeout(WATCH_INTERVAL, web.requests.recv())).await? {
+            // The wait for a request from the console is also the pause between two polls.
+            let received = self.supervise_until(timeout(WATCH_INTERVAL, web.requests.recv())).await?;
+            if let Ok(Some(request)) = received {
                 web.carry_out(self, request)?;
             }
         }
@@ -352,11 +378,15 @@ impl Fleet {
         let responds =
             |index: &usize| statuses[*index].is_some() || self.replicas[*index].reported != ReportedHealth::Hung;
         let mut indexes: Vec<usize> = (0..self.len()).filter(responds).collect();
-        indexes
-            .sort_by_key(|index| Reverse(statuses[*index].as_ref().map(|it| (it.is_ready(), it.role == Role::Leader))));
-        self.web_targets.send_replace(indexes.into_iter().filter_map(|index| self.ports.web(index)).collect());
+        indexes.sort_by_key(|index| {
+            let preference = statuses[*index].as_ref().map(|status| (status.is_ready(), status.role == Role::Leader));
+            Reverse(preference)
+        });
+        let targets = indexes.into_iter().filter_map(|index| self.ports.web(index)).collect();
+        self.web_targets.send_replace(targets);
     }
 
+    /// Supervises the processes until `work` completes. After `limit`, fails with a description of each replica.
     async fn within<T>(&mut self, limit: Duration, what: &str, work: impl Future<Output = T>) -> Result<T, StopReason> {
         match self.supervise_until(timeout(limit, work)).await? {
             Ok(done) => Ok(done),
@@ -371,10 +401,15 @@ impl Fleet {
 
 /// Returns a warning if a running replica reports divergence or is recovering its log.
 fn warning(status: &ReplicaStatus) -> Option<String> {
-    if let Some(divergence) = status.divergence.as_ref().filter(|found| found.doubt != StateDoubt::Over) {
+    if let Some(divergence) = &status.divergence
+        && divergence.doubt != StateDoubt::Over
+    {
         return Some(divergence.text.clone());
     }
-    status.not_ready.as_ref().filter(|reason| is_log_recovery(reason)).map(|reason| format!("is not ready: {reason}"))
+    match &status.not_ready {
+        Some(reason) if is_log_recovery(reason) => Some(format!("is not ready: {reason}")),
+        _ => None,
+    }
 }
 
 /// Fetches the status of all replicas concurrently. An entry is `None` if the replica did not respond.
@@ -399,7 +434,7 @@ fn ready_leader(statuses: &[Option<ReplicaStatus>]) -> Option<(usize, &ReplicaSt
 }
 
 /// Returns the newest committed membership that any replica reports.
-fn newest(statuses: &[Option<ReplicaStatus>]) -> Option<&Membership> {
+fn newest_membership(statuses: &[Option<ReplicaStatus>]) -> Option<&Membership> {
     let known = statuses.iter().flatten().filter_map(|status| status.membership.as_ref());
     known.max_by_key(|membership| membership.configuration.epoch())
 }

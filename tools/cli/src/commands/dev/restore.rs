@@ -19,12 +19,16 @@ pub async fn wait(args: &DevArgs, genesis: &Genesis, fleet: &mut Fleet) -> Resul
     }
     let admins: Vec<_> = fleet.replicas.iter().map(|replica| replica.admin.clone()).collect();
     let is_restored = async || {
-        let mut answers = Vec::new();
+        let mut any_ready = false;
+        let mut any_waiting = false;
         for admin in &admins {
-            let report = admin.status_report().await.ok().filter(|report| report.status.is_ready());
-            answers.extend(report.map(|report| report.restore.is_none_or(|restore| restore.finished)));
+            let Ok(report) = admin.status_report().await else { continue };
+            if report.status.is_ready() {
+                any_ready = true;
+                any_waiting |= report.restore.is_some_and(|restore| !restore.finished);
+            }
         }
-        !answers.is_empty() && !answers.contains(&false)
+        any_ready && !any_waiting
     };
     if fleet.supervise_until(is_restored()).await? {
         return Ok(());

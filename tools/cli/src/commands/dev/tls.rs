@@ -46,13 +46,16 @@ pub fn prepare(directory: &Path, resource: &ReplicatedService) -> Result<Option<
     let namespace = resource.metadata.namespace.as_deref().filter(|namespace| !namespace.is_empty());
     let name = resource.metadata.name.as_deref().unwrap_or_default();
     let service = ServiceName::new(namespace.unwrap_or(DEFAULT_NAMESPACE), name).map_err(invalid)?;
-    let (root, now) = (directory.join(TLS), SystemTime::now());
+
+    let root = directory.join(TLS);
+    let now = SystemTime::now();
     let authority = authority(&root.join(CA), now)?;
     let issue = |directory: PathBuf, name: &str, identity: Identity, hosts: &[String]| {
         let issued = authority.issue_named(name, &identity, hosts, Validity::starting(now, LIFETIME));
         let pem = certificates::files_of(issued.map_err(CliError::failed)?, &authority);
         certificates::write_certificate(&directory, &pem).map(|()| directory)
     };
+
     let hosts = [&HOSTS.map(str::to_owned)[..], &settings.extra_hosts].concat();
     let replica_directory = issue(root.join(REPLICA), name, Identity::replica(service.clone()), &hosts)?;
     let admin = issue(root.join(ADMIN), name, Identity::client(service.clone(), Role::Admin), &[])?;
@@ -71,7 +74,8 @@ fn authority(directory: &Path, now: SystemTime) -> Result<Authority, CliError> {
     if directory.join(CERTIFICATE_FILE).exists() {
         let damaged = |error| CliError::Failed(format!("{error}; remove that directory to create a new CA"));
         let earlier = certificates::read_authority(directory).map_err(damaged)?;
-        if [now, now + LIFETIME].iter().all(|time| earlier.info().check_time(*time).is_ok()) {
+        let is_valid_at = |time| earlier.info().check_time(time).is_ok();
+        if is_valid_at(now) && is_valid_at(now + LIFETIME) {
             return Ok(earlier);
         }
     }

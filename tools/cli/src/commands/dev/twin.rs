@@ -38,14 +38,21 @@ pub async fn run(fleet: &mut Fleet, tolerated: usize) -> Result<(), StopReason> 
         let others: Vec<usize> = (0..fleet.len()).filter(|index| *index != leader).collect();
         let (stopped, witnesses) = others.split_at(tolerated + 1);
         print_line!("starting a twin of {} (leader) with a copy of its key", fleet.name(leader));
-        stopped.iter().try_for_each(|index| fleet.kill(*index))?;
+        for index in stopped {
+            fleet.kill(*index)?;
+        }
+
         let copy = tempfile::tempdir_in(&fleet.directory).map_err(copy_failed)?;
         copy_files(&fleet.replicas[leader].data, copy.path()).map_err(copy_failed)?;
         let twin = Twin { index: leader, data: copy.path(), timeout: PROPOSAL_TIME * (1 << attempt) };
         twin.propose_alone(fleet).await?;
         request_block(fleet, fleet.ports().client(leader), twin.timeout).await?;
         let evidence = twin.impersonate(fleet, witnesses[0]).await?;
-        stopped.iter().chain([&leader]).try_for_each(|index| fleet.restart(*index))?;
+
+        for index in stopped {
+            fleet.restart(*index)?;
+        }
+        fleet.restart(leader)?;
         if let Some(evidence) = evidence {
             print_line!("caught: {} holds evidence that {evidence}", fleet.name(witnesses[0]));
             return fleet.all_ready(STARTUP_TIMEOUT, "the next step").await.map(drop);
@@ -57,20 +64,25 @@ pub async fn run(fleet: &mut Fleet, tolerated: usize) -> Result<(), StopReason> 
 /// Waits until no block is being decided, because the copy must not contain a proposal yet. Replicas that have just
 /// started need a few blocks to report their capacity.
 async fn idle_leader(fleet: &mut Fleet) -> Result<usize, StopReason> {
-    let (started, mut before) = (Instant::now(), None);
+    let started = Instant::now();
+    let mut before = None;
     while started.elapsed() < STARTUP_TIMEOUT {
         let statuses = fleet.all_ready(STARTUP_TIMEOUT, "the twin starts").await?;
         let leader = statuses.iter().position(|status| status.role == Role::Leader);
         let now = leader.map(|leader| (leader, statuses[leader].head));
-        match now.filter(|(_, head)| statuses.iter().all(|status| status.head == *head)) {
-            Some((leader, _)) if now == before => return Ok(leader),
-            _ => before = now,
+        if let Some((leader, head)) = now {
+            let all_have_head = statuses.iter().all(|status| status.head == head);
+            if all_have_head && now == before {
+                return Ok(leader);
+            }
         }
+        before = now;
         fleet.supervise_until(sleep(IDLE_TIME)).await?;
     }
     Err(CliError::failed("the demo needs an idle service; stop the other clients").into())
 }
 
+/// A second process with the identity and the key of one replica.
 struct Twin<'a> {
     /// The index of the original.
     index: usize,
@@ -108,7 +120,8 @@ impl Twin<'_> {
         fleet.supervise_until(poll(STARTUP_TIMEOUT, are_free)).await?;
         let mut process = self.spawn(fleet, &[])?;
         let offender = lockstep_replica::identity_of(self.data).map(|identity| identity.replica);
-        let (address, routes) = (fleet.ports().client(witness).to_string(), fleet.routes());
+        let address = fleet.ports().client(witness).to_string();
+        let routes = fleet.routes();
         let reported = async || {
             let (row, _) = survey::query(routes.clone(), address.clone(), ADMIN_TIMEOUT).await;
             row.evidence.into_iter().find(|evidence| Some(evidence.offender()) == offender)
@@ -136,6 +149,7 @@ async fn request_block(fleet: &mut Fleet, to: SocketAddr, timeout: Duration) -> 
     fleet.supervise_until(client.kv().get("demo/twin")).await.map(drop)
 }
 
+/// Repeats `probe` until it finds something, or until the timeout expires.
 async fn poll<T>(timeout: Duration, probe: impl AsyncFn() -> Option<T>) -> Option<T> {
     let started = Instant::now();
     loop {
@@ -148,10 +162,11 @@ async fn poll<T>(timeout: Duration, probe: impl AsyncFn() -> Option<T>) -> Optio
 
 /// Copies the directory of an idle replica.
 fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
-    fs::read_dir(from)?.try_for_each(|entry| {
+    for entry in fs::read_dir(from)? {
         let entry = entry?;
-        fs::copy(entry.path(), to.join(entry.file_name())).map(drop)
-    })
+        fs::copy(entry.path(), to.join(entry.file_name()))?;
+    }
+    Ok(())
 }
 
 fn copy_failed(error: io::Error) -> CliError {

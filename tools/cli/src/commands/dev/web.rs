@@ -36,11 +36,10 @@ impl Web {
             admin_token: None,
             is_unused: fleet.tls.is_some(),
         };
-        let ((sender, requests), (processes, receiver)) = (mpsc::channel(1), watch::channel(Vec::new()));
-        let (site, faults) = (
-            Box::new(LocalSite::new(AdminOptions { service, token }).named(name)),
-            Faults { processes: receiver, requests: sender },
-        );
+        let site = Box::new(LocalSite::new(AdminOptions { service, token }).named(name));
+        let (request_sender, requests) = mpsc::channel(1);
+        let (processes, process_receiver) = watch::channel(Vec::new());
+        let faults = Faults { processes: process_receiver, requests: request_sender };
         let mut server = JoinSet::new();
         server.spawn(async move { match console.serve(site, Some(faults)).await {} });
         let web = Web { requests, processes, _server: server };
@@ -48,17 +47,23 @@ impl Web {
         web
     }
 
+    /// Tells the console the name, the address and the state of each process.
     pub fn publish(&self, fleet: &Fleet) {
         let process = |index| (fleet.name(index), fleet.ports().client(index).to_string(), fleet.process_state(index));
         self.processes.send_replace((0..fleet.len()).map(process).collect());
     }
 
+    /// Carries out a button of the console. One that does not fit the state of the process has no effect.
     pub fn carry_out(&self, fleet: &mut Fleet, (index, fault, done): FaultRequest) -> Result<(), StopReason> {
         let verb = match (fault, fleet.process_state(index)) {
             (Fault::Kill, ProcessState::Running | ProcessState::Frozen) => {
-                fleet.kill(index).map(|()| Some("killed"))?
+                fleet.kill(index)?;
+                Some("killed")
             }
-            (Fault::Start, ProcessState::Killed) => fleet.restart(index).map(|()| Some("started"))?,
+            (Fault::Start, ProcessState::Killed) => {
+                fleet.restart(index)?;
+                Some("started")
+            }
             (Fault::Freeze, ProcessState::Running) => fleet.signal(index, Signal::STOP).then_some("froze"),
             (Fault::Resume, ProcessState::Frozen) => fleet.signal(index, Signal::CONT).then_some("resumed"),
             _ => None,

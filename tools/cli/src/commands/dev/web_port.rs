@@ -53,7 +53,9 @@ impl WebPort {
         };
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(unavailable)?;
         let address = listener.local_addr().map_err(unavailable)?;
-        settings.update().await?.iter().for_each(|failure| print_event!("{failure}"));
+        for failure in settings.update().await? {
+            print_event!("{failure}");
+        }
         Ok(WebPort { listener, address, path, settings })
     }
 
@@ -93,19 +95,20 @@ fn settings(options: &WebOptions, service: &ReplicatedService, directory: &Path)
     let test_issuer = test_issuer::read_or_create(directory)?.issuer(AUDIENCE, claims);
     let mut settings = options.apply(declared)?;
     settings.issuers.push(test_issuer);
-    settings
-        .origins
-        .extend(LOCAL_HOSTS.iter().flat_map(|host| [format!("http://{host}:*"), format!("https://{host}:*")]));
+    for host in LOCAL_HOSTS {
+        settings.origins.push(format!("http://{host}:*"));
+        settings.origins.push(format!("https://{host}:*"));
+    }
     Ok(settings)
 }
 
 /// Returns `spec.web`. The issuer of Kubernetes has no URL.
 fn declared(service: &ReplicatedService) -> Settings {
     let web = service.spec.web.clone().unwrap_or_default();
-    let issuer = |it: WebIssuer| Issuer {
-        url: it.url.unwrap_or_default(),
-        audiences: it.audiences,
-        claims: it.claims,
+    let issuer = |issuer: WebIssuer| Issuer {
+        url: issuer.url.unwrap_or_default(),
+        audiences: issuer.audiences,
+        claims: issuer.claims,
         ..Issuer::default()
     };
     let rate = web.requests_per_second.and_then(|rate| rate.try_into().ok());
@@ -122,6 +125,7 @@ async fn forward(listener: TcpListener, targets: watch::Receiver<Vec<SocketAddr>
     loop {
         let (client, _) = lockstep_telemetry::accept(&listener).await;
         connections.spawn(relay(client, targets.clone()));
+        // The set keeps each finished task until it is joined.
         while connections.try_join_next().is_some() {}
     }
 }
@@ -133,7 +137,8 @@ async fn relay(mut client: TcpStream, mut targets: watch::Receiver<Vec<SocketAdd
     };
     for target in candidates {
         let Ok(mut replica) = TcpStream::connect(target).await else { continue };
-        let _ = (client.set_nodelay(true), replica.set_nodelay(true));
+        let _ = client.set_nodelay(true);
+        let _ = replica.set_nodelay(true);
         tokio::select! {
             _ = copy_bidirectional(&mut client, &mut replica) => {}
             _ = targets.wait_for(|targets| !targets.contains(&target)) => {}

@@ -71,7 +71,8 @@ impl SettingsFile {
         let before = before.unwrap_or_default().issuers;
         let mut sources = Vec::new();
         for issuer in settings.issuers.iter_mut().take(options.issuers.len()) {
-            issuer.keys = before.iter().find(|old| old.url == issuer.url).map_or(Value::Null, |old| old.keys.clone());
+            let earlier = before.iter().find(|earlier| earlier.url == issuer.url);
+            issuer.keys = earlier.map(|earlier| earlier.keys.clone()).unwrap_or_default();
             let provider = Provider::new(&issuer.url, options.issuer_ca.as_deref(), limits)?;
             let interval = options.refresh.unwrap_or(if provider.is_local { REFRESH_LOCAL } else { REFRESH });
             sources.push(Source { provider, interval, failure: None });
@@ -82,10 +83,17 @@ impl SettingsFile {
     /// Fetches all keys and writes the file. Returns a message for each fetch that failed.
     pub async fn update(&mut self) -> Result<Vec<String>, CliError> {
         let mut fetches = JoinSet::new();
-        (0..self.sources.len()).for_each(|index| self.fetch_after(Duration::ZERO, index, &mut fetches));
-        for (index, keys) in fetches.join_all().await {
-            let result = keys.map(|keys| self.settings.issuers[index].keys = keys);
-            self.sources[index].failure = result.err().map(|why| self.describe_failure(index, &why));
+        for index in 0..self.sources.len() {
+            self.fetch_after(Duration::ZERO, index, &mut fetches);
+        }
+        for (index, fetched) in fetches.join_all().await {
+            match fetched {
+                Ok(keys) => {
+                    self.settings.issuers[index].keys = keys;
+                    self.sources[index].failure = None;
+                }
+                Err(why) => self.sources[index].failure = Some(self.describe_failure(index, &why)),
+            }
         }
         self.write().map_err(CliError::Failed)?;
         Ok(self.sources.iter().filter_map(|source| source.failure.clone()).collect())
@@ -94,27 +102,36 @@ impl SettingsFile {
     /// Fetches each issuer's keys at its interval, and reports each change and each new failure.
     pub async fn follow(&mut self, report: impl Fn(&str)) -> Infallible {
         let mut fetches = JoinSet::new();
-        (0..self.sources.len()).for_each(|index| self.schedule(index, &mut fetches));
-        while let Some(joined) = fetches.join_next().await {
-            let (index, keys) = joined.expect("a fetch does not panic");
-            let changed = keys.and_then(|keys| self.replace_keys(index, keys));
-            let failure = changed.as_ref().err().map(|why| self.describe_failure(index, why));
-            match &failure {
-                Some(message) if failure != self.sources[index].failure => report(message),
-                None if changed == Ok(true) || self.sources[index].failure.is_some() => {
-                    report(&format!("updated the keys of {}", self.settings.issuers[index].url));
-                }
-                Some(_) | None => {}
-            }
-            self.sources[index].failure = failure;
+        for index in 0..self.sources.len() {
             self.schedule(index, &mut fetches);
         }
+        while let Some(joined) = fetches.join_next().await {
+            let (index, fetched) = joined.expect("a fetch does not panic");
+            let earlier_failure = self.sources[index].failure.take();
+            match fetched.and_then(|keys| self.replace_keys(index, keys)) {
+                Ok(has_changed) => {
+                    if has_changed || earlier_failure.is_some() {
+                        report(&format!("updated the keys of {}", self.settings.issuers[index].url));
+                    }
+                }
+                Err(why) => {
+                    let failure = self.describe_failure(index, &why);
+                    if earlier_failure.as_ref() != Some(&failure) {
+                        report(&failure);
+                    }
+                    self.sources[index].failure = Some(failure);
+                }
+            }
+            self.schedule(index, &mut fetches);
+        }
+        // Only a file without sources gets here.
         std::future::pending().await
     }
 
     fn schedule(&self, index: usize, fetches: &mut JoinSet<Fetched>) {
         let Source { interval, failure, .. } = &self.sources[index];
-        self.fetch_after(if failure.is_some() { RETRY.min(*interval) } else { *interval }, index, fetches);
+        let pause = if failure.is_some() { RETRY.min(*interval) } else { *interval };
+        self.fetch_after(pause, index, fetches);
     }
 
     fn fetch_after(&self, pause: Duration, index: usize, fetches: &mut JoinSet<Fetched>) {
@@ -131,7 +148,12 @@ impl SettingsFile {
             return Ok(false);
         }
         let before = std::mem::replace(&mut self.settings.issuers[index].keys, keys);
-        self.write().inspect_err(|_| self.settings.issuers[index].keys = before).map(|()| true)
+        if let Err(why) = self.write() {
+            // With the earlier keys back in place, the next fetch sees a change again and repeats the write.
+            self.settings.issuers[index].keys = before;
+            return Err(why);
+        }
+        Ok(true)
     }
 
     fn describe_failure(&self, index: usize, why: &str) -> String {
@@ -144,7 +166,9 @@ impl SettingsFile {
     fn write(&self) -> Result<(), String> {
         let failed = |why: String| format!("failed to write {}: {why}", self.path.display());
         let text = serde_json::to_string_pretty(&self.settings).expect("settings are JSON") + "\n";
+        // A replica would ignore a file that does not parse.
         Settings::parse(text.as_bytes()).map_err(failed)?;
+        // If the path is a symbolic link, its target is replaced and the link stays.
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let directory = directory_of(&path);
         let replace = || -> io::Result<()> {

@@ -105,7 +105,9 @@ pub async fn run(args: WebConfigArgs) -> Result<(), CliError> {
         return Err(CliError::Failed(format!("wrote {}, but {}", args.file.display(), failures.join("; "))));
     }
     let mut signals = Signals::new()?;
-    failures.iter().for_each(|failure| eprintln!("lockstep: {failure}"));
+    for failure in &failures {
+        eprintln!("lockstep: {failure}");
+    }
     print_raw(format!("wrote {}\n", args.file.display()).as_bytes())?;
     if args.watch {
         tokio::select! {
