@@ -16,9 +16,10 @@ impl Amount {
         if whole.is_empty() && fraction.is_empty() {
             return None;
         }
+        // The number is digits / scale: 1.25 is 125 / 100.
         let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
         let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-        let thousandths = match suffix {
+        let unit_thousandths = match suffix {
             "m" => 1,
             "" => 1000,
             "k" => 1000 * 1000,
@@ -38,7 +39,7 @@ impl Amount {
                 1000_u128.checked_mul(10_u128.checked_pow(power)?)?
             }
         };
-        Some(Amount(digits.checked_mul(thousandths)?.div_ceil(scale)))
+        Some(Amount(digits.checked_mul(unit_thousandths)?.div_ceil(scale)))
     }
 
     /// Returns the amount in thousandths, for arithmetic.

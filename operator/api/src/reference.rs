@@ -113,7 +113,8 @@ fn backup_resource(text: &mut String) {
     let definition = crd::backup_definition();
     let version = &definition["spec"]["versions"][0];
     let schema = &version["schema"]["openAPIV3Schema"];
-    let (kind, description) = (crate::backup::KIND, one_line(&schema["description"]));
+    let kind = crate::backup::KIND;
+    let description = one_line(&schema["description"]);
     let _ = write!(text, "\n## {kind}\n\n`kind: {kind}`, short name `rsbackup`. {description}\n");
     rules(text, schema, "Rules for the whole resource");
     for part in ["spec", "status"] {

@@ -60,7 +60,11 @@ pub(crate) fn validate_destinations(destinations: &[resource::Destination]) -> R
 }
 
 pub(crate) fn destinations_schema() -> &'static Value {
-    ["spec", "stateMachine", "wasm", "destinations"].iter().fold(schema(), |parent, name| &parent["properties"][name])
+    let mut field = schema();
+    for name in ["spec", "stateMachine", "wasm", "destinations"] {
+        field = &field["properties"][name];
+    }
+    field
 }
 
 fn check<T: Serialize>(service: &T, old: Option<&T>) -> Result<(), Vec<String>> {

@@ -54,7 +54,8 @@ pub fn parse_file(yaml: &str, name: Option<&str>) -> Result<Parsed, Vec<String>>
     let yaml = without_marks(yaml);
     let objects = yaml::objects(&yaml).map_err(|error| vec![error])?;
     // For a single object, the error of `select` says the same.
-    let skipped: Vec<String> = objects.iter().filter(|_| objects.len() > 1).filter_map(describe_unknown_type).collect();
+    let skipped: Vec<String> =
+        if objects.len() > 1 { objects.iter().filter_map(describe_unknown_type).collect() } else { Vec::new() };
     let object = select(&objects, name).map_err(|error| [vec![error], skipped.clone()].concat())?;
     let (value, findings) = structure::check(&yaml, object, structure::full_schema(), "");
     if !findings.errors.is_empty() {
@@ -93,15 +94,18 @@ fn without_marks(yaml: &str) -> String {
 
 /// Describes an object of Lockstep's API group whose kind or version does not exist.
 fn describe_unknown_type(object: &Node) -> Option<String> {
-    let (api_version, kind) = (object.value.text("apiVersion")?, object.value.text("kind").unwrap_or_default());
+    let api_version = object.value.text("apiVersion")?;
+    let kind = object.value.text("kind").unwrap_or_default();
     let (group, version) = api_version.split_once('/').unwrap_or((api_version, ""));
-    (group == GROUP && (version != VERSION || ![KIND, crate::backup::KIND].contains(&kind))).then(|| {
-        format!(
-            "line {}: skipped an object with apiVersion {api_version:?} and kind {kind:?}, which the API server \
-             rejects; use apiVersion {GROUP}/{VERSION} and kind {KIND}",
-            object.referenced.line()
-        )
-    })
+    let is_known_type = version == VERSION && [KIND, crate::backup::KIND].contains(&kind);
+    if group != GROUP || is_known_type {
+        return None;
+    }
+    Some(format!(
+        "line {}: skipped an object with apiVersion {api_version:?} and kind {kind:?}, which the API server rejects; \
+         use apiVersion {GROUP}/{VERSION} and kind {KIND}",
+        object.referenced.line()
+    ))
 }
 
 /// Returns the service that has this name, or the only service.
@@ -113,7 +117,9 @@ fn select<'a>(objects: &'a [Node], name: Option<&str>) -> Result<&'a Node, Strin
     let services: Vec<&Node> = objects.iter().filter(is_service).collect();
     let names = services.iter().map(|service| format!("{:?}", name_of(service))).collect::<Vec<_>>().join(", ");
     let mut selected = services.iter().filter(|service| name.is_none_or(|name| name_of(service) == name));
-    match (selected.next(), selected.next(), name) {
+    let first = selected.next();
+    let second = selected.next();
+    match (first, second, name) {
         (Some(service), None, _) => Ok(service),
         (None, _, Some(name)) if !services.is_empty() => {
             Err(format!("no ReplicatedService is named {name:?}; the file has {names}"))

@@ -86,7 +86,8 @@ impl Checker<'_> {
             }
             (Yaml::Scalar(value), _) if fits(value, schema) => self.scalar(value.clone(), schema, field),
             (Yaml::Scalar(value @ (Value::Bool(_) | Value::Number(_))), Some("string") | None) => {
-                self.unquoted(spelling(self.text, node).map_or_else(|| value.to_string(), str::to_owned), schema, field)
+                let written = spelling(self.text, node).map_or_else(|| value.to_string(), str::to_owned);
+                self.unquoted(written, schema, field)
             }
             (found, _) => {
                 let found = match found {
@@ -108,8 +109,11 @@ impl Checker<'_> {
         self.scalar(spelling.into(), schema, field)
     }
 
+    /// Checks a scalar of the right type against the values, the range and the length that its schema allows.
     fn scalar(&mut self, value: Value, schema: &Value, field: &Field) -> Value {
-        if let Some(allowed) = schema["enum"].as_array().filter(|allowed| !allowed.contains(&value)) {
+        if let Some(allowed) = schema["enum"].as_array()
+            && !allowed.contains(&value)
+        {
             let allowed = allowed.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" or ");
             self.error(field, &format!("must be {allowed} (case-sensitive), not {value}"));
         }
@@ -124,7 +128,10 @@ impl Checker<'_> {
             if is_bytes && text.trim() != text {
                 self.error(field, &format!("is {value}; remove the spaces"));
             }
-            if let Some(number) = text.strip_suffix('m').filter(|_| is_bytes && Amount::parse(text).is_some()) {
+            if is_bytes
+                && let Some(number) = text.strip_suffix('m')
+                && Amount::parse(text).is_some()
+            {
                 self.warn(field, &format!("is {text}, and m means thousandths of a byte; did you mean {number}Mi?"));
             }
         }
@@ -132,10 +139,14 @@ impl Checker<'_> {
     }
 
     fn check_count(&mut self, count: usize, [min, max]: [&Value; 2], unit: &str, field: &Field) {
-        if let Some(min) = min.as_u64().filter(|min| (count as u64) < *min) {
+        if let Some(min) = min.as_u64()
+            && (count as u64) < min
+        {
             self.error(field, &format!("has {count} {unit}, but the minimum is {min}"));
         }
-        if let Some(max) = max.as_u64().filter(|max| count as u64 > *max) {
+        if let Some(max) = max.as_u64()
+            && count as u64 > max
+        {
             self.error(field, &format!("has {count} {unit}, but the limit is {max}"));
         }
     }
@@ -148,7 +159,10 @@ impl Checker<'_> {
             match (child_schema, schema["properties"].as_object()) {
                 // The API server drops a field without a value, and then applies its default.
                 (Some(_), _) if matches!(node.value, Yaml::Scalar(Value::Null)) => {}
-                (Some(schema), _) => drop(converted.insert(key.value.clone(), self.convert(node, schema, &child))),
+                (Some(schema), _) => {
+                    let value = self.convert(node, schema, &child);
+                    converted.insert(key.value.clone(), value);
+                }
                 (None, Some(known)) => self.unknown(&key.value, known, &child),
                 // The content of `managedFields` has no schema.
                 (None, None) => {}
@@ -157,6 +171,7 @@ impl Checker<'_> {
         self.check_count(converted.len(), [&schema["minProperties"], &schema["maxProperties"]], "entries", field);
         let required = schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
         for name in required.filter(|name| !converted.contains_key(*name)) {
+            // The file may have the field without a value.
             let line = fields.iter().find(|(key, _)| key.value == name).map_or(0, |(key, _)| key.referenced.line());
             let example = match &field.path {
                 path if path.contains("destinations[") => "machines/orders-python/service",
@@ -173,7 +188,8 @@ impl Checker<'_> {
     fn unknown(&mut self, name: &str, known: &Map<String, Value>, field: &Field) {
         let names: Vec<&str> = known.keys().map(String::as_str).collect();
         let suggestion = suggestion(name, &names).map(|name| format!("did you mean {name}? ")).unwrap_or_default();
-        let (path, advice) = (&field.path, format!("{suggestion}valid fields: {}", names.join(", ")));
+        let advice = format!("{suggestion}valid fields: {}", names.join(", "));
+        let path = &field.path;
         // A newer Kubernetes may have more metadata fields than this release knows.
         if path.starts_with("metadata.") {
             let message = format!("unknown field {path}, so {REJECTED}; correct or remove the field; {advice}");

@@ -98,8 +98,12 @@ impl Destination {
 
     /// Returns whether the type is Lockstep, which it may be by default.
     pub fn is_lockstep(&self) -> bool {
+        // The scheme and the host take the first three parts of `https://host/v1/call`.
         let is_call = self.url.split('/').skip(3).take(2).eq(["v1", "call"]);
-        self.type_.map_or(is_call, |type_| type_ == DestinationType::Lockstep)
+        match self.type_ {
+            Some(type_) => type_ == DestinationType::Lockstep,
+            None => is_call,
+        }
     }
 
     /// Returns the names of the Secrets.
@@ -124,8 +128,11 @@ impl Destination {
     /// # Errors
     /// The validation message, if the field is malformed.
     pub fn key_lifetime(&self) -> Result<Option<Duration>, String> {
+        if self.is_lockstep() {
+            return Ok(None);
+        }
         let lifetime = self.idempotency.as_ref().and_then(|idempotency| idempotency.lifetime.as_deref());
-        (!self.is_lockstep()).then(|| duration(lifetime.unwrap_or(KEY_LIFETIME), destination::LIFETIME)).transpose()
+        duration(lifetime.unwrap_or(KEY_LIFETIME), destination::LIFETIME).map(Some)
     }
 
     fn timeout_default() -> String {

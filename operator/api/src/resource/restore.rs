@@ -65,7 +65,8 @@ pub struct Restore {
 impl Restore {
     /// Returns the store, if the field asks for its newest state.
     pub fn newest_of(&self) -> Option<&Store> {
-        self.store.as_ref().filter(|_| self.backup.is_none() && self.to_height.is_none() && self.to_time.is_none())
+        let asks_for_newest = self.backup.is_none() && self.to_height.is_none() && self.to_time.is_none();
+        if asks_for_newest { self.store.as_ref() } else { None }
     }
 }
 

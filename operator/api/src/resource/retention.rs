@@ -36,6 +36,8 @@ impl RetentionSettings {
             Some(text) => u32::try_from(duration(text, rule)?.as_secs()).map_err(|_| rule.1.to_owned()),
             None => Ok(0),
         };
-        Ok((read(&self.idempotency_keys, rules::KEY_RETENTION)?, read(&self.events, rules::EVENT_RETENTION)?))
+        let keys = read(&self.idempotency_keys, rules::KEY_RETENTION)?;
+        let events = read(&self.events, rules::EVENT_RETENTION)?;
+        Ok((keys, events))
     }
 }

@@ -241,7 +241,8 @@ impl Spec {
     /// # Errors
     /// The validation message, if a field is not a duration.
     pub fn retention_seconds(&self) -> Result<(u32, u32), String> {
-        self.retention.as_ref().map_or(Ok((0, 0)), |it| it.seconds()).map_err(|why| format!("spec.retention: {why}"))
+        let Some(retention) = &self.retention else { return Ok((0, 0)) };
+        retention.seconds().map_err(|why| format!("spec.retention: {why}"))
     }
 
     /// Returns `quota` as a number of bytes, or `None` for the automatic quota.

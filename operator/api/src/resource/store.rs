@@ -29,8 +29,9 @@ impl Store {
         }
         fn place(store: &Store) -> impl PartialEq {
             let s3 =
-                store.s3.as_ref().map(|it| (trimmed(it.endpoint.as_ref()), &it.bucket, trimmed(it.prefix.as_ref())));
-            (s3, store.volume.as_ref().map(|it| (&it.claim_name, trimmed(it.path.as_ref()))))
+                store.s3.as_ref().map(|s3| (trimmed(s3.endpoint.as_ref()), &s3.bucket, trimmed(s3.prefix.as_ref())));
+            let volume = store.volume.as_ref().map(|volume| (&volume.claim_name, trimmed(volume.path.as_ref())));
+            (s3, volume)
         }
         place(self) == place(other)
     }

@@ -45,8 +45,11 @@ pub fn replica_hosts(
         format!(".{namespace}.svc.cluster.local"),
     ];
     let mut hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-    let web = has_web_port.then(|| format!("{service}-web"));
-    for name in [service.to_owned(), format!("*.{service}-peers"), format!("{service}-peers")].into_iter().chain(web) {
+    let mut names = vec![service.to_owned(), format!("*.{service}-peers"), format!("{service}-peers")];
+    if has_web_port {
+        names.push(format!("{service}-web"));
+    }
+    for name in names {
         hosts.extend(suffixes.iter().map(|suffix| format!("{name}{suffix}")));
     }
     // A certificate stores an address as bytes, so only the canonical text compares as equal later.
