@@ -9,7 +9,7 @@ use lockstep_types::{Configuration, Digest, Slot};
 #[derive(Debug, Default)]
 pub(crate) struct Ballots {
     first: BTreeMap<(u32, Step, Slot), SignedBallot>,
-    /// The polkas that peers have sent. A round has at most one.
+    /// The polkas (quorums of prevotes for a block) that peers have sent. A round has at most one.
     polkas: BTreeMap<u32, Certificate>,
 }
 
@@ -49,7 +49,8 @@ impl Ballots {
         self.of_step(round, step).filter(|(_, signed)| signed.ballot.block == block).count()
     }
 
-    pub fn has_sent_polka(&self, round: u32) -> bool {
+    /// Returns true if a peer has sent the polka of a round.
+    pub fn has_received_polka(&self, round: u32) -> bool {
         self.polkas.contains_key(&round)
     }
 
@@ -59,9 +60,13 @@ impl Ballots {
 
     /// Returns a certificate for `ballot`, if a quorum has signed it.
     pub fn certificate(&self, ballot: Ballot, configuration: &Configuration) -> Option<Certificate> {
-        self.polkas.get(&ballot.round).filter(|polka| polka.ballot == ballot).cloned().or_else(|| {
-            let matching = self.of_step(ballot.round, ballot.step).filter(|(_, signed)| signed.ballot == ballot);
-            Certificate::assemble(ballot, matching.map(|(_, signed)| signed.signature).collect(), configuration)
-        })
+        if let Some(polka) = self.polkas.get(&ballot.round)
+            && polka.ballot == ballot
+        {
+            return Some(polka.clone());
+        }
+        let matching = self.of_step(ballot.round, ballot.step).filter(|(_, signed)| signed.ballot == ballot);
+        let signatures = matching.map(|(_, signed)| signed.signature).collect();
+        Certificate::assemble(ballot, signatures, configuration)
     }
 }

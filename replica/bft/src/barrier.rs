@@ -12,13 +12,17 @@ use crate::Replica;
 
 #[derive(Debug, Default)]
 pub(crate) struct Barrier {
+    /// The frame that this replica has sent through the log, until a block includes it.
     frame: Option<Frame>,
+    /// The height of that block.
     height: Option<Height>,
 }
 
 impl Barrier {
     pub fn on_decided(&mut self, height: Height, body: &Body) {
-        if self.frame.take_if(|own| body.frames.iter().any(|frame| frame.id() == own.id())).is_some() {
+        let Some(own) = &self.frame else { return };
+        if body.frames.iter().any(|frame| frame.id() == own.id()) {
+            self.frame = None;
             self.height = Some(height);
         }
     }

@@ -28,7 +28,7 @@ pub(crate) struct CatchUp {
     due_at: Option<Moment>,
     request: Option<Request>,
     /// The time since which this replica has needed a snapshot, and has learned of no membership change.
-    stranded_since: Option<Moment>,
+    needs_snapshot_since: Option<Moment>,
 }
 
 /// A request that has not been answered yet.
@@ -55,13 +55,18 @@ impl Replica {
         if is_new {
             self.resend(from);
             let evidence: Vec<_> = self.evidence().map(|evidence| Message::Evidence(Box::new(*evidence))).collect();
-            evidence.into_iter().for_each(|message| self.send(from, message));
+            for message in evidence {
+                self.send(from, message);
+            }
         }
     }
 
     /// Sends a peer the changes from its newest `epoch` on, unless it has just been sent some.
     fn send_epochs(&mut self, to: Slot, epoch: Epoch) {
-        let Some(peer) = self.peers.get_mut(to).filter(|peer| self.now >= peer.epochs_at) else { return };
+        let Some(peer) = self.peers.get_mut(to) else { return };
+        if self.now < peer.epochs_at {
+            return;
+        }
         let changes = self.history.changes_from(epoch);
         let messages: Vec<Message> = if changes.is_empty() {
             // Damage may have left a gap in every replica's history, and no later certificate can be checked without
@@ -69,7 +74,8 @@ impl Replica {
             let offered = self.detached_epochs.iter().filter(|change| change.header.epoch == epoch);
             offered.map(|change| Message::Epochs(vec![change.clone()])).collect()
         } else {
-            vec![Message::Epochs(changes[..changes.len().min(EPOCHS_MAX)].to_vec())]
+            let count = changes.len().min(EPOCHS_MAX);
+            vec![Message::Epochs(changes[..count].to_vec())]
         };
         if !messages.is_empty() {
             peer.epochs_at = self.now.plus(self.options.timeout);
@@ -94,18 +100,24 @@ impl Replica {
     /// Returns the candidate that a known membership change has decided. The votes for it may never arrive: a faulty
     /// voter can complete the certificate alone, and a voter that the change removes is no longer heard.
     pub(crate) fn decided_by_history(&self) -> Option<CertifiedBlock> {
-        let EpochChange { header, certificate } = self.history.changes_from(self.chain.newest().epoch()).first()?;
-        let block = &self.voting.candidates.get(&certificate.ballot.block?)?.block;
-        (block.header() == header).then(|| CertifiedBlock { block: block.clone(), certificate: certificate.clone() })
+        let unapplied_changes = self.history.changes_from(self.chain.newest().epoch());
+        let EpochChange { header, certificate } = unapplied_changes.first()?;
+        let hash = certificate.ballot.block?;
+        let block = &self.voting.candidates.get(&hash)?.block;
+        if block.header() != header {
+            return None;
+        }
+        Some(CertifiedBlock { block: block.clone(), certificate: certificate.clone() })
     }
 
+    /// Adds a membership change to the history. If it is new, this replica writes it and passes it on.
     pub(crate) fn extend_history(&mut self, change: &EpochChange) -> Result<(), ProofError> {
         if self.history.extend(change)? {
             self.persist_note(Note::Epoch(change.clone()));
             // A member that this change removes is still a peer, and should learn of it.
             self.broadcast(Message::Epochs(vec![change.clone()]));
             self.update_peers();
-            self.catch_up.stranded_since = None;
+            self.catch_up.needs_snapshot_since = None;
         }
         Ok(())
     }
@@ -122,18 +134,27 @@ impl Replica {
         Ok(())
     }
 
+    /// Commits fetched blocks. If they answer the open request, this also rates the peer as a source.
     pub(crate) fn on_blocks(&mut self, from: Slot, blocks: Vec<CertifiedBlock>) -> Result<(), Fault> {
-        let (before, request) = (self.voting.height, self.catch_up.request.take_if(|request| request.peer == from));
-        let (last, timeout) = (blocks.last().map(|last| last.block.height()), self.block_timeout());
+        let height_before = self.voting.height;
+        let request = self.catch_up.request.take_if(|request| request.peer == from);
+        let last_height = blocks.last().map(|last| last.block.height()).unwrap_or_default();
+        let timeout = self.block_timeout();
         let result = blocks.into_iter().try_for_each(|decided| self.on_block(decided));
-        if let Some((request, peer)) = request.zip(self.peers.get_mut(from)) {
+
+        if let Some(request) = request
+            && let Some(peer) = self.peers.get_mut(from)
+        {
             // The voting may have decided some of the blocks in the meantime.
-            let delivered = last.unwrap_or_default().min(self.chain.head().height).above(request.after);
-            match self.now.since(request.sent_at).checked_div(delivered).filter(|_| result.is_ok()) {
-                Some(cost) => peer.fetch_cost = cost + 1,
-                None => peer.avoid(self.now, timeout),
+            let delivered = last_height.min(self.chain.head().height).above(request.after);
+            let cost_per_block = self.now.since(request.sent_at).checked_div(delivered);
+            match cost_per_block {
+                Some(cost) if result.is_ok() => peer.fetch_cost = cost + 1,
+                _ => peer.avoid(self.now, timeout),
             }
-            self.catch_up.due_at = (self.voting.height.above(before) > 1).then_some(self.now);
+            // A replica that lagged by several blocks does not wait before its next request.
+            let gained = self.voting.height.above(height_before);
+            self.catch_up.due_at = if gained > 1 { Some(self.now) } else { None };
         }
         result
     }
@@ -146,7 +167,9 @@ impl Replica {
         certificate.check_decides(block.header(), self.chain.newest()).map_err(|_| Fault::BadCertificate)?;
         // The certificate overrides every other rule. This fails only if more than f voters are faulty.
         self.check_header(block.header())?;
-        certificate.votes().for_each(|signed| self.compare(self.me, signed));
+        for signed in certificate.votes() {
+            self.check_for_conflicts(self.me, signed);
+        }
         self.commit(decided);
         Ok(())
     }
@@ -167,34 +190,55 @@ impl Replica {
 
     /// Requests blocks if a peer is ahead, and passes on the requests of peers that are behind.
     pub(crate) fn poll_catch_up(&mut self) {
-        let (now, timeout) = (self.now, self.block_timeout());
+        let now = self.now;
+        let timeout = self.block_timeout();
         if let Some(request) = self.catch_up.request.take_if(|request| now.since(request.sent_at) >= timeout)
             && let Some(peer) = self.peers.get_mut(request.peer)
         {
             peer.avoid(now, timeout);
         }
         if !self.is_behind() {
-            self.catch_up.stranded_since = None;
+            self.catch_up.needs_snapshot_since = None;
         } else if self.needs_snapshot() {
-            self.catch_up.stranded_since.get_or_insert(now);
+            self.catch_up.needs_snapshot_since.get_or_insert(now);
         }
+        self.fetch_if_due();
+        self.serve_requests();
+    }
+
+    /// Asks the best source for the blocks above the head, unless a request is open or the wait is not over.
+    fn fetch_if_due(&mut self) {
+        let may_fetch = self.catch_up.request.is_none() && self.takes_decided_blocks();
+        let source = if may_fetch { self.best_source() } else { None };
+        let Some(source) = source else {
+            self.catch_up.due_at = None;
+            return;
+        };
         // The proposal that the others have decided may still be in transit to this replica.
         let wait = self.options.heartbeat / 4 + self.delay / 2;
-        match self.best_source().filter(|_| self.catch_up.request.is_none() && self.takes_decided_blocks()) {
-            Some(source) if now >= *self.catch_up.due_at.get_or_insert(now.plus(wait)) => {
-                let after = self.chain.head().height;
-                self.catch_up.request = Some(Request { peer: source, sent_at: now, after });
-                self.catch_up.due_at = None;
-                // Every peer gets another chance eventually, so that one that trickles blocks does not stay the best.
-                self.peers.iter_mut().for_each(|(_, peer)| peer.fetch_cost -= peer.fetch_cost.div_ceil(4));
-                self.send(source, Message::Fetch(after));
-            }
-            Some(_) => {}
-            None => self.catch_up.due_at = None,
+        let due_at = *self.catch_up.due_at.get_or_insert(self.now.plus(wait));
+        if self.now < due_at {
+            return;
         }
-        for (slot, peer) in self.peers.iter_mut().filter(|(_, peer)| now >= peer.blocks_at) {
-            if let Some(after) = peer.requested.take().filter(|_| !self.level.is_outdated(slot)) {
-                peer.blocks_at = now.plus(SERVE_PAUSE);
+
+        let after = self.chain.head().height;
+        self.catch_up.request = Some(Request { peer: source, sent_at: self.now, after });
+        self.catch_up.due_at = None;
+        // Every peer gets another chance eventually, so that one that trickles blocks does not stay the best.
+        for (_, peer) in self.peers.iter_mut() {
+            peer.fetch_cost -= peer.fetch_cost.div_ceil(4);
+        }
+        self.send(source, Message::Fetch(after));
+    }
+
+    /// Asks the host to serve the peers whose pause is over. The request of a peer with an outdated release is dropped.
+    fn serve_requests(&mut self) {
+        for (slot, peer) in self.peers.iter_mut() {
+            if self.now >= peer.blocks_at
+                && let Some(after) = peer.requested.take()
+                && !self.level.is_outdated(slot)
+            {
+                peer.blocks_at = self.now.plus(SERVE_PAUSE);
                 self.out.serve.push((slot, after));
             }
         }
@@ -206,28 +250,40 @@ impl Replica {
         serving.chain(reply).chain(self.catch_up.due_at).min()
     }
 
+    /// Returns true if f+1 voters, and therefore a correct one, claim a higher head.
     fn is_behind(&self) -> bool {
-        let ahead = self.peers.live_voters(self.config(), self.now).filter(|it| it.head > self.chain.head().height);
+        let head = self.chain.head().height;
+        let ahead = self.peers.live_voters(self.config(), self.now).filter(|status| status.head > head);
         ahead.count() > self.config().liars_max()
     }
 
     /// Returns true if f+1 voters of the newest known epoch may vouch for a snapshot.
     pub fn trusts_epoch(&self) -> bool {
-        let (configuration, wait) = (self.config(), self.block_timeout().saturating_mul(EPOCH_WAIT));
-        let confirming = self.peers.live_voters(configuration, self.now).filter(|it| it.epoch == configuration.epoch());
-        confirming.count() >= configuration.quorum()
-            || self.catch_up.stranded_since.is_some_and(|since| self.now.since(since) >= wait)
+        let configuration = self.config();
+        let statuses = self.peers.live_voters(configuration, self.now);
+        let confirmations = statuses.filter(|status| status.epoch == configuration.epoch()).count();
+        if confirmations >= configuration.quorum() {
+            return true;
+        }
+        let wait = self.block_timeout().saturating_mul(EPOCH_WAIT);
+        self.catch_up.needs_snapshot_since.is_some_and(|since| self.now.since(since) >= wait)
     }
 
     /// Returns true if this replica is behind and cannot expect to get its next block from a log.
     pub fn needs_snapshot(&self) -> bool {
-        let (configuration, head) = (self.config(), self.chain.head().height);
+        let configuration = self.config();
+        let head = self.chain.head().height;
         let compacted = self.peers.live_voters(configuration, self.now).filter(|status| status.base > head).count();
         // A voter of the genesis may have been removed and compromised since, so a new member waits for its own epoch.
-        let is_member = configuration.member(self.me).is_some();
-        is_member
-            && (compacted > configuration.liars_max()
-                || (compacted > 0 && self.is_behind() && self.best_source().is_none()))
+        if configuration.member(self.me).is_none() {
+            return false;
+        }
+        // One of f+1 voters that have compacted the next block is correct.
+        if compacted > configuration.liars_max() {
+            return true;
+        }
+        // Fewer may all lie, so they count only if no peer offers the block.
+        compacted > 0 && self.is_behind() && self.best_source().is_none()
     }
 
     /// Moves the chain onto a snapshot that the host has installed, unless the chain has reached it in the meantime.

@@ -49,7 +49,8 @@ impl Driver {
 
     /// Returns the newest round in which the replica saw a block with a quorum of prevotes, and that block.
     pub fn valid_block(&self) -> Option<(u32, Digest)> {
-        self.0.valid_value().and_then(|valid| Some((valid.round.as_u32()?, valid.value.0)))
+        let valid = self.0.valid_value()?;
+        Some((valid.round.as_u32()?, valid.value.0))
     }
 
     pub fn start_round(&mut self, round: u32, proposer: Slot) -> Vec<Output> {
@@ -58,17 +59,20 @@ impl Driver {
 
     /// Counts a voter's ballot. A proposal must come from its round's proposer.
     pub fn count(&mut self, voter: Slot, ballot: Ballot) -> Vec<Output> {
-        let (height, round, voter) = (Number(ballot.height.get()), Round::new(ballot.round), Voter(voter));
+        let height = Number(ballot.height.get());
+        let round = Round::new(ballot.round);
+        let voter = Voter(voter);
         let vote = |kind| Vote { height, round, kind, block: ballot.block.map_or(NilOrVal::Nil, NilOrVal::Val), voter };
-        self.process(match (ballot.step, ballot.block) {
-            (Step::Prevote, _) => driver::Input::Vote(SignedMessage::new(vote(VoteType::Prevote), ())),
-            (Step::Precommit, _) => driver::Input::Vote(SignedMessage::new(vote(VoteType::Precommit), ())),
-            (Step::Propose, block) => {
-                let block = BlockHash(block.expect("a proposal has a block"));
+        let input = match ballot.step {
+            Step::Prevote => driver::Input::Vote(SignedMessage::new(vote(VoteType::Prevote), ())),
+            Step::Precommit => driver::Input::Vote(SignedMessage::new(vote(VoteType::Precommit), ())),
+            Step::Propose => {
+                let block = BlockHash(ballot.block.expect("a proposal has a block"));
                 let proposal = Proposal { height, round, block, valid_round: ballot.valid_round.into(), voter };
                 driver::Input::Proposal(SignedMessage::new(proposal, ()), Validity::Valid)
             }
-        })
+        };
+        self.process(input)
     }
 
     /// Accepts a quorum of prevotes, even if some of the voters have sent this replica other ones.
@@ -97,16 +101,19 @@ impl Driver {
     }
 }
 
+/// Translates an output of Malachite's driver. Returns `None` for one that the replica does not act on.
 fn convert(height: Height, output: driver::Output<Context>) -> Option<Output> {
     Some(match output {
         driver::Output::NewRound(_, round) => Output::NewRound(round.as_u32()?),
         driver::Output::Propose(Proposal { round, block, valid_round, .. }) => {
-            let (round, valid_round) = (round.as_u32()?, valid_round.as_u32());
+            let round = round.as_u32()?;
+            let valid_round = valid_round.as_u32();
             Output::Sign(Ballot { height, round, step: Step::Propose, block: Some(block.0), valid_round })
         }
         driver::Output::Vote(Vote { round, kind, block, .. }) => {
             let step = if kind == VoteType::Prevote { Step::Prevote } else { Step::Precommit };
-            Output::Sign(Ballot::vote(height, round.as_u32()?, step, block.map(Some).value_or_default()))
+            let block: Option<Digest> = block.map(Some).value_or_default();
+            Output::Sign(Ballot::vote(height, round.as_u32()?, step, block))
         }
         driver::Output::Decide(_, proposal) => Output::Decide(proposal.round.as_u32()?, proposal.block.0),
         driver::Output::GetValue(..) => Output::BuildBlock,

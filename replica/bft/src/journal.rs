@@ -5,6 +5,18 @@
 //! name, and the ballot leaves the replica once all of this is durable. A restart replays the journal, which restores
 //! the round and the lock. As a second defence, the replica never signs a step for which the journal has a ballot.
 //!
+//! For example, a voter among four prevotes for block B, and then precommits it:
+//!
+//! ```text
+//! index  entry                          written
+//! 0      Counted(r1 proposes B)         with entry 1, after block B
+//! 1      Signed(own prevote for B)      at once
+//! 2      Counted(own prevote for B)     with entry 5
+//! 3      Counted(r1 prevotes for B)     with entry 5
+//! 4      Counted(r3 prevotes for B)     with entry 5
+//! 5      Signed(own precommit for B)    at once
+//! ```
+//!
 //! The journal, the membership changes, the evidence and the feature level are *notes* in the write-ahead log. Before
 //! the host compacts the log, the replica writes all of them again.
 
@@ -71,7 +83,8 @@ impl Encoding for Note {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match reader.u8("note")? {
             ENTRY_TAG => {
-                let (height, index) = (reader.height("journal height")?, reader.u32("journal index")?);
+                let height = reader.height("journal height")?;
+                let index = reader.u32("journal index")?;
                 let entry = match reader.u8("journal entry")? {
                     1 => Entry::Counted(SignedBallot::read(reader)?),
                     2 => Entry::Polka(Certificate::read(reader)?),
@@ -83,10 +96,14 @@ impl Encoding for Note {
             }
             2 => Note::Epoch(EpochChange::read(reader)?),
             3 => Note::Evidence(Evidence::read(reader)?),
-            4 => match (reader.u16("feature level")?, FeatureLevel::LATEST.get()) {
-                (found, known) if found > known => return Err(DecodeError::NewerVersion { what: "log", found, known }),
-                (level, _) => Note::Level(FeatureLevel::new(level)),
-            },
+            4 => {
+                let found = reader.u16("feature level")?;
+                let known = FeatureLevel::LATEST.get();
+                if found > known {
+                    return Err(DecodeError::NewerVersion { what: "log", found, known });
+                }
+                Note::Level(FeatureLevel::new(found))
+            }
             tag => return Err(DecodeError::UnknownTag { what: "note", tag }),
         })
     }
@@ -115,9 +132,10 @@ pub struct Recovered {
 impl Recovered {
     /// Returns the highest height at which ballots may be missing, or `None` if it is unknown.
     pub(crate) fn incomplete_through(&self) -> Option<Height> {
-        match self.damage.filter(|_| !planted!("signs-after-damage")) {
-            Some(head) => self.intact_above.or(head.map(Height::next)),
-            None => Some(Height::ZERO),
+        match self.damage {
+            // Unless the damage spared them, the ballots for the height above the last block may be lost.
+            Some(head) if !planted!("signs-after-damage") => self.intact_above.or(head.map(Height::next)),
+            _ => Some(Height::ZERO),
         }
     }
 
@@ -133,7 +151,8 @@ impl Recovered {
 
     /// Returns the height of a note that is not history. Once that height is decided, a start does not need the note.
     pub fn journal_height(note: &[u8]) -> Option<Height> {
-        Reader::new(note.strip_prefix(&[ENTRY_TAG])?).height("journal height").ok()
+        let after_tag = note.strip_prefix(&[ENTRY_TAG])?;
+        Reader::new(after_tag).height("journal height").ok()
     }
 
     /// Takes the membership change, if any, from what may be an imitation of a [`Record::Note`].
@@ -152,6 +171,7 @@ impl Recovered {
         debug_assert_eq!(note.encode(), bytes, "a note has one encoding");
         match note {
             Note::Entry(height, index, entry) => {
+                // Only the journal of the highest height is kept.
                 if height > self.journal.0 {
                     self.journal = (height, BTreeMap::new());
                 }
@@ -159,7 +179,9 @@ impl Recovered {
                     self.journal.1.insert(index, entry);
                 }
             }
-            Note::Epoch(change) => drop(self.epochs.insert(change.header.epoch, change)),
+            Note::Epoch(change) => {
+                self.epochs.insert(change.header.epoch, change);
+            }
             Note::Evidence(evidence) => self.evidence.push(evidence),
             Note::Level(level) => self.level = self.level.max(level),
         }
@@ -203,9 +225,8 @@ impl Journal {
 
     /// Returns true if `signed` is a ballot of this replica that must not leave it yet.
     pub fn withholds(&self, signed: &SignedBallot, durable: RecordSeq) -> bool {
-        self.own
-            .get(&(signed.ballot.round, signed.ballot.step))
-            .is_some_and(|(own, seq)| own == signed && *seq > durable)
+        let Some((own, seq)) = self.own.get(&(signed.ballot.round, signed.ballot.step)) else { return false };
+        own == signed && *seq > durable
     }
 }
 
@@ -225,6 +246,7 @@ struct PendingRecord {
     seq: RecordSeq,
     queued_at: Moment,
     bytes: usize,
+    /// The height that a commit or base record decides.
     decides: Option<Height>,
 }
 
@@ -238,7 +260,9 @@ impl WriteQueue {
         self.durable = seq;
         while let Some(record) = self.pending.pop_front_if(|record| record.seq <= seq) {
             self.bytes -= record.bytes;
-            self.durable_height = record.decides.unwrap_or(self.durable_height);
+            if let Some(height) = record.decides {
+                self.durable_height = height;
+            }
         }
         assert_eq!(self.pending.is_empty(), self.bytes == 0, "the size of the queue is wrong");
     }
@@ -254,16 +278,19 @@ impl WriteQueue {
 }
 
 impl Replica {
+    /// Queues a record for the write-ahead log, and returns its position.
     pub(crate) fn persist(&mut self, record: Record) -> RecordSeq {
-        let (body, decides) = match &record {
+        let (body_bytes, decides) = match &record {
             Record::Candidate(block) => (block.body().len(), None),
             Record::Commit(decided) => (0, Some(decided.block.height())),
             Record::Base(block) => (0, Some(block.height)),
             Record::Note(_) => (0, None),
         };
-        let (seq, bytes) = (self.writes.last.next(), RECORD_BYTES + body);
+        let seq = self.writes.last.next();
+        let bytes = RECORD_BYTES + body_bytes;
         self.writes.pending.push_back(PendingRecord { seq, queued_at: self.now, bytes, decides });
-        (self.writes.last, self.writes.bytes) = (seq, self.writes.bytes + bytes);
+        self.writes.last = seq;
+        self.writes.bytes += bytes;
         self.space.on_queued(bytes, decides.is_some());
         self.out.persist.push((seq, record));
         seq
@@ -297,9 +324,13 @@ impl Replica {
         for block in blocks {
             self.persist(Record::Candidate(block));
         }
-        let (height, journal) = (self.voting.height, &mut self.voting.journal);
-        let first = std::mem::replace(&mut journal.written, journal.entries.len());
-        for (index, entry) in (first as u32..).zip(journal.entries[first..].to_vec()) {
+
+        let height = self.voting.height;
+        let journal = &mut self.voting.journal;
+        let first_index = journal.written as u32;
+        let new_entries = journal.entries[journal.written..].to_vec();
+        journal.written = journal.entries.len();
+        for (index, entry) in (first_index..).zip(new_entries) {
             self.persist_note(Note::Entry(height, index, entry));
         }
     }
@@ -313,14 +344,22 @@ impl Replica {
     /// Writes the membership changes, the evidence and the feature level again.
     pub fn repeat_history(&mut self) {
         let epochs = self.history.changes_from(Epoch::FIRST).iter().cloned().map(Note::Epoch);
-        let notes: Vec<Note> = epochs.chain(self.evidence.values().copied().map(Note::Evidence)).collect();
-        notes.into_iter().for_each(|note| self.persist_note(note));
+        let evidence = self.evidence.values().copied().map(Note::Evidence);
+        let notes: Vec<Note> = epochs.chain(evidence).collect();
+        for note in notes {
+            self.persist_note(note);
+        }
         self.persist_level();
     }
 
+    /// Writes the journal and its candidates again. If none of it was written yet, it waits for the first own ballot.
     fn repeat_journal(&mut self) {
-        self.voting.candidates.values_mut().for_each(|candidate| candidate.is_written = false);
-        if std::mem::take(&mut self.voting.journal.written) > 0 && !planted!("journal-compacted") {
+        for candidate in self.voting.candidates.values_mut() {
+            candidate.is_written = false;
+        }
+        let was_written = self.voting.journal.written > 0;
+        self.voting.journal.written = 0;
+        if was_written && !planted!("journal-compacted") {
             self.write_journal();
         }
     }
@@ -339,7 +378,8 @@ impl Replica {
 
     /// Returns the last block of a damaged log once it extends the chain.
     pub(crate) fn take_saved_block(&mut self) -> Option<CertifiedBlock> {
-        self.saved.as_mut()?.last_block.take_if(|last| last.block.header().parent == self.chain.head().hash)
+        let saved = self.saved.as_mut()?;
+        saved.last_block.take_if(|last| last.block.header().parent == self.chain.head().hash)
     }
 
     /// Brings the driver back into the state in which it last signed a ballot.
@@ -352,31 +392,37 @@ impl Replica {
                 self.voting.candidates.insert(block.hash(), Candidate { block, body, is_written: true });
             }
         }
+
+        // The journal of a decided height is obsolete.
         if height < self.voting.height || planted!("journal-ignored") {
             return;
         }
         // Only damage to the log leaves a journal above the chain, or one with a gap.
-        if height > self.voting.height || !entries.keys().copied().eq(0..entries.len() as u32) {
+        let has_gap = !entries.keys().copied().eq(0..entries.len() as u32);
+        if height > self.voting.height || has_gap {
             self.silent_through = self.silent_through.max(height);
             return;
         }
+
         let entries: Vec<Entry> = entries.into_values().collect();
-        let own: Vec<SignedBallot> = entries
-            .iter()
-            .filter_map(|entry| if let Entry::Signed(signed) = entry { Some(*signed) } else { None })
-            .collect();
-        self.voting.journal = Journal {
-            written: entries.len(),
-            own: own
-                .iter()
-                .map(|signed| ((signed.ballot.round, signed.ballot.step), (*signed, RecordSeq::ZERO)))
-                .collect(),
-            entries: entries.clone(),
-        };
-        // What the driver asks for in the meantime waits, so that nothing new comes between the replayed inputs.
-        for entry in entries.iter().filter(|_| !planted!("lock-forgotten")) {
-            self.drive(entry);
+        let mut own = Vec::new();
+        let mut own_by_step = BTreeMap::new();
+        for entry in &entries {
+            if let Entry::Signed(signed) = entry {
+                own.push(*signed);
+                // The ballot comes from the log, so it waits for no record.
+                own_by_step.insert((signed.ballot.round, signed.ballot.step), (*signed, RecordSeq::ZERO));
+            }
         }
+        self.voting.journal = Journal { written: entries.len(), own: own_by_step, entries: entries.clone() };
+
+        // What the driver asks for in the meantime waits, so that nothing new comes between the replayed inputs.
+        for entry in &entries {
+            if !planted!("lock-forgotten") {
+                self.drive(entry);
+            }
+        }
+        // An own ballot is counted only after it was written, so the journal may lack that entry.
         own.into_iter().for_each(|signed| self.count(self.me, signed));
     }
 }

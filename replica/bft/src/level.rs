@@ -60,6 +60,7 @@ impl Replica {
     /// Notes that a member has connected, and claims to support feature levels up to this one.
     pub fn on_connected(&mut self, now: Moment, peer: Slot, supported: FeatureLevel) {
         let levels = self.level.announced.entry(peer).or_default();
+        // A level that the peer has announced before keeps its time, so a reconnection does not restart the wait.
         *levels = levels_up_to(supported).map(|level| (level, levels.get(&level).copied().unwrap_or(now))).collect();
     }
 
@@ -82,9 +83,10 @@ impl Replica {
     /// it knows. Only round 0 attempts a raise, so the height is decided even if it needs the vote of an older release.
     /// In a new service, each voter's first turn does, so that a slow start leaves no request to the old rules.
     pub(crate) fn proposed_raise(&self, round: u32) -> Option<FeatureLevel> {
-        let (margin, rounds) = match self.level.is_founder {
-            true => (0, self.config().voters().len()),
-            false => (self.options.timeout.saturating_mul(4), 1),
+        let (margin, rounds) = if self.level.is_founder {
+            (0, self.config().voters().len())
+        } else {
+            (self.options.timeout.saturating_mul(4), 1)
         };
         self.level.higher().find(|level| (round as usize) < rounds && self.may_raise(*level, margin))
     }
@@ -93,6 +95,7 @@ impl Replica {
     pub(crate) fn judge_level(&mut self, proposer: Slot, level: FeatureLevel, may_omit: bool) -> bool {
         let proposed = self.level.proposed.entry(proposer).or_default();
         *proposed = level.max(*proposed);
+
         let is_early = level > self.level.current && !self.level.is_founder && !self.may_raise(level, 0);
         let is_late = !may_omit && self.level.higher().any(|due| due > level && self.has_waited(due, GRACE));
         !is_early && !is_late
@@ -101,7 +104,8 @@ impl Replica {
     /// Returns true if the service may be raised to `level`, and has been allowed to for `margin`.
     fn may_raise(&self, level: FeatureLevel, margin: u64) -> bool {
         // One of f+1 proposers is correct. Following them ends a dispute that a member causes by telling two stories.
-        self.level.proposed.values().filter(|proposed| **proposed >= level).count() > self.config().liars_max()
+        let proposers = self.level.proposed.values().filter(|proposed| **proposed >= level);
+        proposers.count() > self.config().liars_max()
             || self.config().members().all(|(member, _)| self.has_supported(member, level, margin))
             || self.has_waited(level, margin)
     }
@@ -110,9 +114,11 @@ impl Replica {
     fn has_waited(&self, level: FeatureLevel, margin: u64) -> bool {
         let wait = if self.level.is_founder { margin } else { WAIT_FOR_ALL.saturating_add(margin) };
         let live = self.config().voters().keys().filter(|voter| self.progress(**voter).is_some());
-        live.filter(|voter| self.has_supported(**voter, level, wait)).count() >= self.config().quorum()
+        let supporters = live.filter(|voter| self.has_supported(**voter, level, wait));
+        supporters.count() >= self.config().quorum()
     }
 
+    /// Returns true if a member has announced `level` for at least `duration`. This replica always counts.
     fn has_supported(&self, member: Slot, level: FeatureLevel, duration: u64) -> bool {
         let since = self.level.announced.get(&member).and_then(|levels| levels.get(&level));
         member == self.me || since.is_some_and(|since| self.now.since(*since) >= duration)

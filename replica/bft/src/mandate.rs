@@ -14,8 +14,9 @@ use crate::Replica;
 impl Replica {
     /// Notes the mandate in the state at `height`.
     pub fn on_mandate(&mut self, height: Height, mandate: Mandate) {
-        if height >= self.mandate.0 {
-            self.mandate = (height, mandate);
+        if height >= self.mandate_height {
+            self.mandate = mandate;
+            self.mandate_height = height;
         }
     }
 
@@ -23,14 +24,16 @@ impl Replica {
     /// its members even while execution is stalled.
     pub(crate) fn carry_mandate(&mut self, height: Height, body: &Body) {
         let mut requests = body.frames.iter().flat_map(Frame::requests);
-        if self.mandate == (height.prev(), Mandate::Admin) && !requests.any(|request| sets_council(request)) {
-            self.mandate.0 = height;
+        let admin_held_mandate = self.mandate_height == height.prev() && self.mandate == Mandate::Admin;
+        if admin_held_mandate && !requests.any(|request| sets_council(request)) {
+            self.mandate_height = height;
         }
     }
 
     /// Returns true if a block with these frames must wait for the execution of its parent.
     pub(crate) fn awaits_mandate(&self, frames: &[Frame]) -> bool {
-        self.mandate.0 != self.chain.head().height && frames.iter().any(|frame| frame.membership_change().is_some())
+        let is_mandate_known = self.mandate_height == self.chain.head().height;
+        !is_mandate_known && frames.iter().any(|frame| frame.membership_change().is_some())
     }
 
     /// Returns the membership change that a frame makes in a block with the time `now`, if it is authorized and for the
@@ -38,14 +41,19 @@ impl Replica {
     pub(crate) fn change_in(&self, frame: &Frame, now: LogTime) -> Option<Change> {
         let (change, epoch) = frame.membership_change()?;
         let configuration = self.chain.newest();
-        let is_authorized = (self.is_admin(&frame.signer()) && configuration.heir(&change).is_none())
-            || self.mandate.1.permits(&frame.requests()[0], now)
-            || planted!("change-unauthorized");
-        (is_authorized && epoch == configuration.epoch() && configuration.apply(&change).is_ok()).then_some(change)
+        let is_by_admin = self.is_admin(&frame.signer()) && configuration.heir(&change).is_none();
+        let is_authorized =
+            is_by_admin || self.mandate.permits(&frame.requests()[0], now) || planted!("change-unauthorized");
+        if !is_authorized {
+            return None;
+        }
+        let is_applicable = epoch == configuration.epoch() && configuration.apply(&change).is_ok();
+        is_applicable.then_some(change)
     }
 
     /// Returns true for the admin key, unless a council has replaced it.
     pub(crate) fn is_admin(&self, key: &PublicKey) -> bool {
-        (self.mandate.1 == Mandate::Admin || planted!("admin-outlives-council")) && self.admin.matches(key)
+        let admin_has_mandate = self.mandate == Mandate::Admin || planted!("admin-outlives-council");
+        admin_has_mandate && self.admin.matches(key)
     }
 }

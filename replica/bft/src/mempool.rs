@@ -3,6 +3,15 @@
 //! A replica sends each new frame to the leader only. If the frame stays pending, the replica *relays* it to all
 //! voters. Only then does it expect a block, so a frame that the leader never got cannot depose it. Any admitted frame
 //! can go into a block, whatever the state of its session, so a bad client cannot depose a correct leader either.
+//!
+//! The life of a small frame that no block includes, with the time in propose timeouts:
+//!
+//! ```text
+//! 0          It arrives, and goes to the leader.
+//! 1/4 to 1   It is relayed to all voters: early if no blocks are being decided, and otherwise late.
+//! 2 later    It is overdue. This voter objects to a block of round 0 that omits it although it had space.
+//! 30         It expires.
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -74,6 +83,7 @@ pub(crate) struct Mempool {
     /// The propose timeout.
     pub timeout: u64,
     queue: BTreeMap<u64, Pending>,
+    /// The key in `queue` of each frame, by the frame's id.
     positions: BTreeMap<Digest, u64>,
     next_position: u64,
     /// The positions of the relayed frames, in the order of their relay.
@@ -95,6 +105,7 @@ pub(crate) struct Mempool {
     scan_at: Moment,
 }
 
+/// Returns the approximate memory that a frame takes while it is pending.
 fn memory(frame: &Frame) -> usize {
     FRAME_OVERHEAD + frame.as_bytes().len() + REQUEST_OVERHEAD * frame.requests().len()
 }
@@ -133,11 +144,14 @@ impl Mempool {
 
     /// Checks that the indexes and the shares describe exactly the pending frames.
     pub fn assert_invariants(&self) {
-        let (mut shares, mut relayed) = (self.shares.clone(), BTreeSet::new());
+        let mut shares = self.shares.clone();
+        let mut relayed = BTreeSet::new();
         for (position, pending) in &self.queue {
             assert_eq!(self.positions.get(&pending.frame.id()), Some(position), "a frame is not indexed");
             *shares.get_mut(&pending.source).expect("each source has a share") -= memory(&pending.frame);
-            relayed.extend(pending.relayed_at.map(|at| (at, *position)));
+            if let Some(relayed_at) = pending.relayed_at {
+                relayed.insert((relayed_at, *position));
+            }
         }
         assert_eq!(self.positions.len(), self.queue.len(), "a removed frame is still indexed");
         assert!(shares.values().all(|rest| *rest == 0), "removed frames still take {shares:?}");
@@ -150,7 +164,7 @@ impl Mempool {
     }
 
     pub fn deadline(&self) -> Option<Moment> {
-        (!self.is_empty()).then_some(self.scan_at)
+        if self.is_empty() { None } else { Some(self.scan_at) }
     }
 
     /// Adds a frame that waits behind `ahead` bytes.
@@ -178,44 +192,61 @@ impl Mempool {
     }
 
     fn remove(&mut self, id: Digest) {
-        if let Some((position, pending)) = self.positions.remove(&id).and_then(|it| self.queue.remove_entry(&it)) {
-            pending.relayed_at.map(|at| self.relayed.remove(&(at, position)));
-            *self.shares.entry(pending.source).or_default() -= memory(&pending.frame);
+        let Some(position) = self.positions.remove(&id) else { return };
+        let Some(pending) = self.queue.remove(&position) else { return };
+        if let Some(relayed_at) = pending.relayed_at {
+            self.relayed.remove(&(relayed_at, position));
         }
+        *self.shares.entry(pending.source).or_default() -= memory(&pending.frame);
     }
 
     pub fn discard(&mut self, is_unwanted: impl Fn(&Frame) -> bool) {
         let frames = self.queue.values().map(|pending| &pending.frame);
         let unwanted: Vec<Digest> = frames.filter(|frame| is_unwanted(frame)).map(Frame::id).collect();
-        unwanted.into_iter().for_each(|id| self.remove(id));
+        for id in unwanted {
+            self.remove(id);
+        }
     }
 
     /// Stops blaming the leader for any delay so far.
     pub fn forgive(&mut self, now: Moment) {
-        (self.leader_since, self.excused) = (now, 0);
+        self.leader_since = now;
+        self.excused = 0;
     }
 
     /// Returns the microseconds for which a frame has been overdue.
     fn overdue_for(&self, now: Moment, pending: &Pending) -> u64 {
-        let due_at = |relayed_at: Moment| relayed_at.max(self.leader_since).plus(self.timeout.saturating_mul(OVERDUE));
-        pending.relayed_at.map_or(0, |at| now.since(due_at(at)))
+        let Some(relayed_at) = pending.relayed_at else { return 0 };
+        let expected_since = relayed_at.max(self.leader_since);
+        let due_at = expected_since.plus(self.timeout.saturating_mul(OVERDUE));
+        now.since(due_at)
     }
 
-    /// Returns how much of its excuse the leader has used.
+    /// Returns the microseconds that the leader has used of its excuse (see [`EXCUSED_MAX`]). They grow while a frame
+    /// is overdue, and shrink slowly while none is.
     fn excused(&self, now: Moment) -> u64 {
         let elapsed = now.since(self.excused_at);
-        let late = self.relayed_frames().next().map_or(0, |oldest| self.overdue_for(now, oldest)).min(elapsed);
-        self.excused.saturating_sub((elapsed - late) / EXCUSE_RECOVERY).saturating_add(late)
+        let late = match self.relayed_frames().next() {
+            Some(oldest) => self.overdue_for(now, oldest).min(elapsed),
+            None => 0,
+        };
+        let earned_back = (elapsed - late) / EXCUSE_RECOVERY;
+        self.excused.saturating_sub(earned_back).saturating_add(late)
     }
 
     pub fn on_decided(&mut self, now: Moment, height: Height, body: &Body) {
-        (self.excused, self.excused_at) = (self.excused(now).min(self.timeout.saturating_mul(EXCUSED_MAX)), now);
+        self.excused = self.excused(now).min(self.timeout.saturating_mul(EXCUSED_MAX));
+        self.excused_at = now;
+
         for id in body.frames.iter().map(Frame::id) {
             self.remove(id);
             self.included.insert(id, height);
             self.included_order.push_back((id, height));
         }
-        for (id, height) in self.included_order.drain(..self.included_order.len().saturating_sub(RECENT_MAX)) {
+
+        let surplus = self.included_order.len().saturating_sub(RECENT_MAX);
+        for (id, height) in self.included_order.drain(..surplus) {
+            // A frame that a later block has included again is remembered for that block.
             if self.included.get(&id) == Some(&height) {
                 self.included.remove(&id);
             }
@@ -224,11 +255,16 @@ impl Mempool {
 
     /// Returns the oldest frames that fit into a block. A frame that `stands_alone` gets a block of its own.
     pub fn select(&self, block_bytes: usize, stands_alone: impl Fn(&Frame) -> bool) -> Vec<Frame> {
-        let (mut frames, mut bytes, mut requests) = (Vec::new(), BODY_OVERHEAD, 0);
+        let mut frames = Vec::new();
+        let mut bytes = BODY_OVERHEAD;
+        let mut requests = 0;
         for Pending { frame, .. } in self.queue.values() {
-            (bytes, requests) = (bytes + 4 + frame.as_bytes().len(), requests + frame.requests().len());
+            // A body stores four bytes of length before each frame.
+            bytes += 4 + frame.as_bytes().len();
+            requests += frame.requests().len();
             // Three entries are left for the tick, the feature level and the snapshot marker.
-            if bytes > block_bytes || requests > BLOCK_COMMANDS_MAX || frames.len() + 3 == BLOCK_COMMANDS_MAX {
+            let is_out_of_entries = frames.len() + 3 == BLOCK_COMMANDS_MAX;
+            if bytes > block_bytes || requests > BLOCK_COMMANDS_MAX || is_out_of_entries {
                 break;
             }
             if stands_alone(frame) {
@@ -252,39 +288,53 @@ impl Mempool {
         }
         let is_overdue = |pending: &&Pending| self.overdue_for(now, pending) > 0;
         let mut overdue: BTreeSet<Digest> =
-            self.relayed_frames().take_while(is_overdue).map(|it| it.frame.id()).collect();
-        body.frames.iter().for_each(|frame| _ = overdue.remove(&frame.id()));
+            self.relayed_frames().take_while(is_overdue).map(|pending| pending.frame.id()).collect();
+        for frame in &body.frames {
+            overdue.remove(&frame.id());
+        }
         !overdue.is_empty()
     }
 
     /// Returns the frames that `proposer` has not been sent yet.
     fn take_unsent(&mut self, now: Moment, proposer: Slot) -> Vec<Frame> {
-        if self.sent_to.replace(proposer) != Some(proposer) {
+        if self.sent_to != Some(proposer) {
+            // Another proposer gets all pending frames.
+            self.sent_to = Some(proposer);
             self.unsent = 0;
         }
-        let first = std::mem::replace(&mut self.unsent, self.next_position);
-        let unsent = self.queue.range_mut(first..).map(|(_, pending)| pending);
-        let mark = |pending: &mut Pending| {
+        let mut frames = Vec::new();
+        for (_, pending) in self.queue.range_mut(self.unsent..) {
             pending.sent = Some((proposer, now));
-            (pending.source != proposer).then(|| pending.frame.clone())
-        };
-        unsent.filter_map(mark).collect()
+            if pending.source != proposer {
+                frames.push(pending.frame.clone());
+            }
+        }
+        self.unsent = self.next_position;
+        frames
     }
 
     /// Drops expired frames. Returns the frames to relay to all voters, and those to send to the proposer again.
+    ///
+    /// `progress_at` is the last time at which the voting made progress. `is_slow` is true on a slow network.
     fn scan(&mut self, now: Moment, progress_at: Moment, is_slow: bool) -> (Vec<Frame>, Vec<Frame>) {
         let timeout = self.timeout;
         self.scan_at = now.plus(timeout / 8);
         let is_expired = |pending: &&Pending| now.since(pending.arrived_at) > timeout.saturating_mul(EXPIRY);
-        let expired: BTreeSet<Digest> = self.queue.values().take_while(is_expired).map(|it| it.frame.id()).collect();
-        expired.into_iter().for_each(|id| self.remove(id));
+        let expired: BTreeSet<Digest> =
+            self.queue.values().take_while(is_expired).map(|pending| pending.frame.id()).collect();
+        for id in expired {
+            self.remove(id);
+        }
 
-        let (mut relay, mut repeat) = (Vec::new(), Vec::new());
+        let mut relay = Vec::new();
+        let mut repeat = Vec::new();
         for (position, pending) in &mut self.queue {
+            // The time that the frame may need to reach the leader does not count as waiting.
             let ahead = if is_slow { pending.ahead / AHEAD_DIVISOR } else { 0 };
             let steps = (pending.frame.as_bytes().len() + ahead) / (BYTES_PER_TIMEOUT / STEPS);
             let transfer = (timeout / STEPS as u64).saturating_mul(steps as u64);
             let waited = |since: Moment| now.since(since.plus(transfer));
+
             // While blocks are being decided, a frame is probably in one of them or queued behind them.
             let is_stuck = waited(pending.arrived_at.max(progress_at)) >= timeout / 4;
             if pending.relayed_at.is_none() && (is_stuck || waited(pending.arrived_at) >= timeout) {
@@ -308,7 +358,7 @@ impl Replica {
         self.client_keys.contains(key)
             || self.is_admin(key)
             || self.config().slot_of(key.replica_id()).is_some()
-            || self.admin.is_seated_by(key, frame.requests()) && self.mandate.1 == Mandate::Admin
+            || (self.admin.is_seated_by(key, frame.requests()) && self.mandate == Mandate::Admin)
     }
 
     /// Sets the keys whose frames are admitted, apart from those of the admin and the members.
@@ -316,7 +366,9 @@ impl Replica {
         self.client_keys = keys;
         let frames = self.mempool.queue.values().map(|pending| &pending.frame);
         let revoked: Vec<Digest> = frames.filter(|frame| !self.is_authorized(frame)).map(Frame::id).collect();
-        revoked.into_iter().for_each(|id| self.mempool.remove(id));
+        for id in revoked {
+            self.mempool.remove(id);
+        }
     }
 
     /// Returns true if there is a leader, and `height` is close to the network's head.
@@ -338,6 +390,7 @@ impl Replica {
         let _ = self.admit(self.me, frame);
     }
 
+    /// Adds a frame to the mempool. `source` is the peer that sent it, or this replica for its own clients' frames.
     pub(crate) fn admit(&mut self, source: Slot, frame: Frame) -> Result<(), NotAdmitted> {
         if !self.is_authorized(&frame) {
             return Err(NotAdmitted::Unauthorized);
@@ -348,12 +401,15 @@ impl Replica {
         if self.space.refuses(&frame) {
             return Err(NotAdmitted::DiskFull);
         }
+
         let share_max = if source == self.me { SHARE_BYTES } else { 2 * SHARE_BYTES };
         // A faulty leader must not be able to postpone a relay by sending frames of its own.
-        let ahead = match self.mempool.shares.get(&source) {
-            _ if self.chain.head().view.leader == self.me => self.mempool.bytes(),
-            Some(own) if source == self.me => *own,
-            _ => 0,
+        let ahead = if self.chain.head().view.leader == self.me {
+            self.mempool.bytes()
+        } else if source == self.me {
+            self.mempool.shares.get(&source).copied().unwrap_or(0)
+        } else {
+            0
         };
         self.mempool.insert(self.now, source, frame, share_max, ahead)
     }
@@ -364,10 +420,13 @@ impl Replica {
         for frame in frames {
             let is_known = self.mempool.positions.contains_key(&frame.id())
                 || self.mempool.included.get(&frame.id()).is_some_and(|height| *height > head);
+            if is_known {
+                continue;
+            }
             // A frame that was decoded from a message would keep the whole message in memory.
-            let copy = || Frame::from_bytes(frame.as_bytes().to_vec().into()).expect("the frame was decoded before");
-            // A correct peer may know of a new key before this replica does.
-            if !is_known && self.admit(from, copy()) == Err(NotAdmitted::Overloaded) {
+            let copy = Frame::from_bytes(frame.as_bytes().to_vec().into()).expect("the frame was decoded before");
+            // Other refusals are not the peer's fault. A correct peer may know of a new key before this replica does.
+            if self.admit(from, copy) == Err(NotAdmitted::Overloaded) {
                 result = Err(Fault::Flood);
             }
         }
@@ -380,11 +439,16 @@ impl Replica {
         let mut for_proposer = self.mempool.take_unsent(self.now, proposer);
         if self.mempool.deadline().is_some_and(|at| self.now >= at) {
             let is_voting = self.voting.proposals(self.voting.round()).next().is_some();
-            let (relay, repeat) =
-                self.mempool.scan(self.now, if is_voting { self.now } else { self.demand.decided_at }, self.delay > 0);
-            self.send_frames(self.chain.newest().voters().keys().copied().collect(), relay);
+            let progress_at = if is_voting { self.now } else { self.demand.decided_at };
+            let is_slow = self.delay > 0;
+            let (relay, repeat) = self.mempool.scan(self.now, progress_at, is_slow);
+            let voters = self.chain.newest().voters().keys().copied().collect();
+            self.send_frames(voters, relay);
             // A leader that waits for space has not lost the frames.
-            for_proposer.splice(..0, repeat.into_iter().filter(|_| !self.space.is_exhausted()));
+            if !self.space.is_exhausted() {
+                // The repeated frames go before the new ones.
+                for_proposer.splice(..0, repeat);
+            }
         }
         self.send_frames(vec![proposer], for_proposer);
     }
@@ -394,13 +458,18 @@ impl Replica {
         to.retain(|peer| *peer != self.me);
         while !frames.is_empty() && !to.is_empty() {
             let mut bytes = 0;
-            let fits = |frame: &&Frame| {
+            let mut count: usize = 0;
+            for frame in &frames {
                 bytes += FRAME_OVERHEAD + frame.as_bytes().len();
-                bytes <= self.options.block_bytes
-            };
-            let rest = frames.split_off(frames.iter().take_while(fits).count().max(1));
-            let frames = std::mem::replace(&mut frames, rest);
+                if bytes > self.options.block_bytes {
+                    break;
+                }
+                count += 1;
+            }
+            // A frame that exceeds the limit by itself goes alone.
+            let rest = frames.split_off(count.max(1));
             self.out.send.push((to.clone(), Message::Frames { head: self.chain.head().height, frames }));
+            frames = rest;
         }
     }
 }

@@ -137,14 +137,21 @@ pub fn verify_messages(
     encoded: impl IntoIterator<Item = Bytes>,
 ) -> Vec<Result<Verified<Message>, Fault>> {
     let mut messages = Vec::new();
-    let decoded: Vec<bool> =
-        encoded.into_iter().map(|bytes| Message::decode(bytes).map(|message| messages.push(message)).is_ok()).collect();
+    let mut decode_results = Vec::new();
+    for bytes in encoded {
+        match Message::decode(bytes) {
+            Ok(message) => {
+                messages.push(message);
+                decode_results.push(Ok(()));
+            }
+            Err(_) => decode_results.push(Err(Fault::Malformed)),
+        }
+    }
+
+    // Only the decoded messages are verified, so their results go back between those of the malformed ones.
     let mut verified = verify_all(service, verifier, messages).into_iter();
-    let result = |is_decoded| match is_decoded {
-        true => verified.next().expect("each message has a result").map_err(|_| Fault::BadSignature),
-        false => Err(Fault::Malformed),
-    };
-    decoded.into_iter().map(result).collect()
+    let mut next_verified = || verified.next().expect("each message has a result").map_err(|_| Fault::BadSignature);
+    decode_results.into_iter().map(|decoded| decoded.and_then(|()| next_verified())).collect()
 }
 
 impl Signed for Message {
@@ -154,7 +161,9 @@ impl Signed for Message {
             Message::Proposal(proposal) => {
                 add(&proposal.signed);
                 add(&proposal.body);
-                proposal.polka.iter().for_each(|polka| add(polka));
+                if let Some(polka) = &proposal.polka {
+                    add(polka);
+                }
             }
             Message::Ballots(ballots) => ballots.iter().for_each(|ballot| add(ballot)),
             Message::Polka(polka) => add(polka),
@@ -172,7 +181,8 @@ impl Encoding for Message {
     fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         match self {
             Message::Proposal(proposal) => {
-                proposal.signed.write(out.u8(PROPOSAL)).option(proposal.polka.as_ref(), |polka, out| polka.write(out));
+                proposal.signed.write(out.u8(PROPOSAL));
+                out.option(proposal.polka.as_ref(), |polka, out| polka.write(out));
                 proposal.block.write(out)
             }
             Message::Ballots(ballots) => out.u8(BALLOTS).list(ballots, SignedBallot::write),
@@ -220,14 +230,22 @@ impl Encoding for Message {
 }
 
 fn read_proposal(reader: &mut Reader) -> Result<Proposal, DecodeError> {
-    let (signed, polka, block) = (SignedBallot::read(reader)?, reader.option(read_polka)?, Block::read(reader)?);
+    let signed = SignedBallot::read(reader)?;
+    let polka = reader.option(read_polka)?;
+    let block = Block::read(reader)?;
     let ballot = signed.ballot;
-    let justifies = |polka: &Certificate| (polka.ballot.height, polka.ballot.block) == (ballot.height, ballot.block);
-    let is_consistent = (ballot.step, ballot.height, ballot.block)
-        == (Step::Propose, block.height(), Some(block.hash()))
-        && polka.as_ref().map(|polka| polka.ballot.round) == ballot.valid_round
-        && polka.as_ref().is_none_or(justifies);
-    if !is_consistent {
+    let proposes_block =
+        (ballot.step, ballot.height, ballot.block) == (Step::Propose, block.height(), Some(block.hash()));
+    // A proposal has a polka exactly if it names a valid round, and the polka is for that round and the same block.
+    let polka_matches = match &polka {
+        Some(Certificate { ballot: prevote, .. }) => {
+            Some(prevote.round) == ballot.valid_round
+                && prevote.height == ballot.height
+                && prevote.block == ballot.block
+        }
+        None => ballot.valid_round.is_none(),
+    };
+    if !proposes_block || !polka_matches {
         return Err(DecodeError::OutOfRange { what: "proposal" });
     }
     Ok(Proposal { signed, body: Body::from_bytes(block.body())?, block, polka })
@@ -237,12 +255,19 @@ fn read_ballots(reader: &mut Reader) -> Result<Vec<SignedBallot>, DecodeError> {
     let ballots = reader.list(BALLOTS_MAX, "number of ballots", SignedBallot::read)?;
     let rounds =
         ballots.chunk_by(|a, b| (a.ballot.height, a.ballot.round) == (b.ballot.height, b.ballot.round)).count();
-    (rounds == 1).then_some(ballots).ok_or(DecodeError::OutOfRange { what: "round of the ballots" })
+    // This also refuses an empty list.
+    if rounds != 1 {
+        return Err(DecodeError::OutOfRange { what: "round of the ballots" });
+    }
+    Ok(ballots)
 }
 
 fn read_polka(reader: &mut Reader) -> Result<Certificate, DecodeError> {
     let polka = Certificate::read(reader)?;
-    (polka.ballot.step == Step::Prevote).then_some(polka).ok_or(DecodeError::OutOfRange { what: "step of a polka" })
+    if polka.ballot.step != Step::Prevote {
+        return Err(DecodeError::OutOfRange { what: "step of a polka" });
+    }
+    Ok(polka)
 }
 
 impl fmt::Display for Message {
@@ -251,9 +276,13 @@ impl fmt::Display for Message {
             Message::Proposal(proposal) => {
                 write!(f, "{} frames={}", proposal.signed.ballot, proposal.body.frames.len())
             }
-            Message::Ballots(ballots) => ballots.iter().enumerate().try_for_each(|(index, signed)| {
-                write!(f, "{}{} by {:.4}", if index > 0 { ", " } else { "" }, signed.ballot, signed.signature.signer)
-            }),
+            Message::Ballots(ballots) => {
+                for (index, signed) in ballots.iter().enumerate() {
+                    let separator = if index > 0 { ", " } else { "" };
+                    write!(f, "{separator}{} by {:.4}", signed.ballot, signed.signature.signer)?;
+                }
+                Ok(())
+            }
             Message::Polka(polka) => write!(f, "polka of {}", polka.ballot),
             Message::Frames { head, frames } => write!(f, "frames head={head} count={}", frames.len()),
             Message::Status(Status { head, base, epoch, declines, wants_block }) => {

@@ -22,10 +22,12 @@ const HASTY_ROUNDS: u32 = 2;
 pub(crate) struct Timers {
     /// The time since which this replica has been waiting for a proposal.
     waiting_since: Option<Moment>,
+    /// The deadlines of the other two steps, while their timers run.
     prevote: Option<Moment>,
     precommit: Option<Moment>,
     /// The start of the round, or the time of the last retransmission.
     resent_at: Moment,
+    /// Whether this round has had a retransmission.
     has_resent: bool,
 }
 
@@ -38,8 +40,11 @@ impl Timers {
 impl Replica {
     /// Returns the timeout of each step in the current round. It grows by half with each round.
     fn timeout(&self) -> u64 {
-        (0..self.voting.round().min(GROWTH_ROUNDS_MAX))
-            .fold(self.block_timeout(), |time, _| time.saturating_add(time / 2))
+        let mut time = self.block_timeout();
+        for _ in 0..self.voting.round().min(GROWTH_ROUNDS_MAX) {
+            time = time.saturating_add(time / 2);
+        }
+        time
     }
 
     pub(crate) fn start_timer(&mut self, step: Step) {
@@ -53,14 +58,26 @@ impl Replica {
 
     /// Gives the driver the next timeout that has expired. Returns false if there is none.
     pub(crate) fn expire_timer(&mut self) -> bool {
-        let (now, round) = (self.now, self.voting.round());
+        let now = self.now;
+        let round = self.voting.round();
         let is_waiting = self.voting.driver.awaits_proposal() && (round > 0 || self.has_work());
-        let has_failed = self.voting.ballots.count(round, Step::Precommit, None) >= self.chain.newest().quorum();
+        let nil_precommits = self.voting.ballots.count(round, Step::Precommit, None);
+        let has_failed = nil_precommits >= self.chain.newest().quorum();
+        let skips_precommit_wait = has_failed && round < HASTY_ROUNDS;
+
+        // The propose timer runs only while this replica expects a proposal.
         let timers = &mut self.voting.timers;
-        timers.waiting_since = is_waiting.then(|| timers.waiting_since.unwrap_or(now));
-        let step = if timers.prevote.take_if(|at| now >= *at).is_some() {
+        if is_waiting {
+            timers.waiting_since.get_or_insert(now);
+        } else {
+            timers.waiting_since = None;
+        }
+
+        let step = if timers.prevote.is_some_and(|at| now >= at) {
+            timers.prevote = None;
             Step::Prevote
-        } else if timers.precommit.take_if(|at| now >= *at || (has_failed && round < HASTY_ROUNDS)).is_some() {
+        } else if timers.precommit.is_some_and(|at| now >= at || skips_precommit_wait) {
+            timers.precommit = None;
             Step::Precommit
         } else if self.propose_deadline().is_some_and(|at| now >= at) {
             Step::Propose
@@ -74,7 +91,8 @@ impl Replica {
     /// Returns the time at which this replica stops waiting for a proposal. In the first turn of each voter, it does
     /// not wait for one that is evidently gone.
     fn propose_deadline(&self) -> Option<Moment> {
-        let (since, round) = (self.voting.timers.waiting_since?, self.voting.round());
+        let since = self.voting.timers.waiting_since?;
+        let round = self.voting.round();
         let is_first_turn = (round as usize) < self.chain.newest().voters().len();
         let is_gone = is_first_turn && !self.is_willing(self.proposer(round)) && self.could_replace_leader();
         Some(if is_gone { since } else { since.plus(self.timeout()) })
@@ -88,6 +106,7 @@ impl Replica {
         (has_requests && !self.is_busy()) || others_have_work || is_leaderless || self.voting.has_waiting_proposal()
     }
 
+    /// Returns true if a later round could succeed: a quorum is live, and some voter would propose.
     fn could_replace_leader(&self) -> bool {
         self.has_quorum() && self.chain.newest().voters().keys().any(|voter| self.is_willing(*voter))
     }
@@ -95,15 +114,22 @@ impl Replica {
     /// Returns the time of the next retransmission, if this replica has taken part in the height.
     fn resend_at(&self) -> Option<Moment> {
         let is_active = self.voting.round() > 0 || !self.voting.driver.awaits_proposal();
-        is_active.then(|| self.voting.timers.resent_at.plus(self.timeout().min(4 * self.block_timeout()) / 2))
+        if !is_active {
+            return None;
+        }
+        let interval = self.timeout().min(4 * self.block_timeout()) / 2;
+        Some(self.voting.timers.resent_at.plus(interval))
     }
 
     pub(crate) fn resend_if_due(&mut self) {
         match self.resend_at() {
+            // The interval starts only when this replica takes part.
             None => self.voting.timers.resent_at = self.now,
             Some(at) if self.now >= at => {
                 self.voting.timers.resent_at = self.now;
-                self.peers.slots().into_iter().for_each(|peer| self.resend(peer));
+                for peer in self.peers.slots() {
+                    self.resend(peer);
+                }
                 self.voting.timers.has_resent = true;
             }
             Some(_) => {}
@@ -112,26 +138,45 @@ impl Replica {
 
     /// Sends a peer the votes of the previous and the current round, and the blocks that it may have missed.
     pub(crate) fn resend(&mut self, peer: Slot) {
-        if self.peers.head(peer) != Some(self.chain.head().height) || planted!("never-resends") {
+        let is_at_same_height = self.peers.head(peer) == Some(self.chain.head().height);
+        if !is_at_same_height || planted!("never-resends") {
             return;
         }
-        let (round, ballots) = (self.voting.round(), &self.voting.ballots);
+        let round = self.voting.round();
+        let ballots = &self.voting.ballots;
+
         // Either the precommits of the previous round or f+1 votes of this one have started this round.
-        let votes = |round| ballots.votes(round).map(|(_, signed)| *signed).collect::<Vec<_>>();
-        let rounds = (round.saturating_sub(1)..=round).map(votes).filter(|votes| !votes.is_empty());
-        let mut messages: Vec<Message> = rounds.map(Message::Ballots).collect();
-        let has_voted_for = |step, block| ballots.get(round, step, peer).is_some_and(|it| it.ballot.block == block);
-        // A large block may still be on its way, and a copy from every voter would delay it further.
-        let may_send_block = self.voting.timers.has_resent || self.proposer(round) == self.me;
-        let valid = self.voting.driver.valid_block();
-        if let Some((_, block)) = valid.filter(|(valid_round, _)| *valid_round == round) {
-            if !has_voted_for(Step::Precommit, Some(block)) {
+        let mut messages = Vec::new();
+        for recent_round in round.saturating_sub(1)..=round {
+            let votes: Vec<_> = ballots.votes(recent_round).map(|(_, signed)| *signed).collect();
+            if !votes.is_empty() {
+                messages.push(Message::Ballots(votes));
+            }
+        }
+
+        // The peer's own votes show whether it lacks the polka or the proposal of this round.
+        if let Some((valid_round, block)) = self.voting.driver.valid_block()
+            && valid_round == round
+        {
+            let precommit = ballots.get(round, Step::Precommit, peer);
+            let has_precommitted = precommit.is_some_and(|signed| signed.ballot.block == Some(block));
+            if !has_precommitted {
                 messages.extend(self.valid_block_messages());
             }
-        } else if ballots.get(round, Step::Prevote, peer).is_none() && may_send_block {
-            messages.extend(self.voting.proposals(round).next().and_then(|signed| self.proposal_message(*signed)));
+        } else if ballots.get(round, Step::Prevote, peer).is_none() {
+            // A large block may still be on its way, and a copy from every voter would delay it further.
+            let may_send_block = self.voting.timers.has_resent || self.proposer(round) == self.me;
+            if may_send_block
+                && let Some(signed) = self.voting.proposals(round).next()
+                && let Some(proposal) = self.proposal_message(*signed)
+            {
+                messages.push(proposal);
+            }
         }
-        messages.into_iter().for_each(|message| self.send(peer, message));
+
+        for message in messages {
+            self.send(peer, message);
+        }
     }
 
     /// Returns the time of the next timeout, retransmission or block for a timer.

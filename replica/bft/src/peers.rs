@@ -40,7 +40,8 @@ pub(crate) struct Peer {
 impl Peer {
     /// Notes that the peer has failed to deliver blocks.
     pub fn avoid(&mut self, now: Moment, timeout: u64) {
-        (self.fetch_cost, self.avoided_until) = (timeout, now.plus(timeout));
+        self.fetch_cost = timeout;
+        self.avoided_until = now.plus(timeout);
     }
 }
 
@@ -96,7 +97,8 @@ impl Peers {
     /// Returns the status of a peer that is connected and has been heard from recently.
     pub fn live(&self, slot: Slot, now: Moment) -> Option<Status> {
         let peer = self.get(slot)?;
-        peer.status.filter(|_| peer.heard_at.is_some_and(|at| now.since(at) <= self.timeout))
+        let heard_at = peer.heard_at?;
+        if now.since(heard_at) <= self.timeout { peer.status } else { None }
     }
 
     /// Returns the statuses of the live peers that are voters.
@@ -110,26 +112,30 @@ impl Peers {
 
     /// Keeps a message until this replica reaches `height`.
     pub fn defer(&mut self, from: Slot, height: Height, current: Height, message: Message) -> Result<(), Fault> {
-        let Some(peer) = self.peers.get_mut(&from).filter(|_| height.above(current) <= DEFERRED_HEIGHTS) else {
+        if height.above(current) > DEFERRED_HEIGHTS {
             return Ok(());
-        };
+        }
+        let Some(peer) = self.peers.get_mut(&from) else { return Ok(()) };
         let bytes = peer.deferred_bytes + body_bytes(&message);
         if peer.deferred.len() == DEFERRED_MAX || bytes > DEFERRED_BYTES_MAX {
             return Err(Fault::Flood);
         }
-        // Votes can overtake the proposal of a lower height.
-        peer.deferred.insert(peer.deferred.partition_point(|(other, _)| *other <= height), (height, message));
+        // Votes can overtake the proposal of a lower height, so the queue is kept sorted by height.
+        let index = peer.deferred.partition_point(|(other, _)| *other <= height);
+        peer.deferred.insert(index, (height, message));
         peer.deferred_bytes = bytes;
         Ok(())
     }
 
     /// Takes a deferred message that is no longer ahead of `current`.
     pub fn take_deferred(&mut self, current: Height) -> Option<(Slot, Height, Message)> {
-        self.peers.iter_mut().find_map(|(slot, peer)| {
-            let (height, message) = peer.deferred.pop_front_if(|(height, _)| *height <= current)?;
-            peer.deferred_bytes -= body_bytes(&message);
-            Some((*slot, height, message))
-        })
+        for (slot, peer) in &mut self.peers {
+            if let Some((height, message)) = peer.deferred.pop_front_if(|(height, _)| *height <= current) {
+                peer.deferred_bytes -= body_bytes(&message);
+                return Some((*slot, height, message));
+            }
+        }
+        None
     }
 
     pub fn deferred_bytes(&self) -> usize {

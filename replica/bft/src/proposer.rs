@@ -4,6 +4,13 @@
 //! next height, so a working leader stays. This depends only on the decided block, because replicas may decide it in
 //! different rounds.
 //!
+//! With the voters r1 to r4, and a last block that r2 has built:
+//!
+//! ```text
+//! round at the next height    0   1   2   3   4
+//! proposer                    r2  r3  r4  r1  r2
+//! ```
+//!
 //! *Validity* is the same on every replica. A voter may also *object* to a new block for local reasons, such as its own
 //! clock. It then prevotes nil, and still follows a quorum that accepts the block.
 
@@ -29,6 +36,7 @@ pub(crate) struct Demand {
     pub tick_after: Option<u64>,
     /// A replica needs a new snapshot.
     pub snapshot: bool,
+    /// The time at which the last snapshot marker was decided.
     snapshot_at: Option<Moment>,
 }
 
@@ -38,9 +46,11 @@ impl Demand {
     }
 
     pub fn on_decided(&mut self, now: Moment, body: &Body) {
-        (self.decided_at, self.tick_after) = (now, None);
+        self.decided_at = now;
+        self.tick_after = None;
         if body.snapshot {
-            (self.snapshot, self.snapshot_at) = (false, Some(now));
+            self.snapshot = false;
+            self.snapshot_at = Some(now);
         }
     }
 
@@ -55,7 +65,8 @@ impl Demand {
 
 /// Returns the proposer of a round at the height above `chain`.
 pub(crate) fn proposer(chain: &Chain, round: u32) -> Slot {
-    let (voters, builder) = (chain.newest().voters(), chain.head().view.leader);
+    let voters = chain.newest().voters();
+    let builder = chain.head().view.leader;
     // If the builder was removed, this is the position of its successor.
     let first = voters.range(..builder).count();
     let turns = if planted!("proposer-never-changes") { 0 } else { round as usize % voters.len() };
@@ -64,7 +75,8 @@ pub(crate) fn proposer(chain: &Chain, round: u32) -> Slot {
 
 /// Returns the view of a block that `builder` builds on a parent of view `parent`.
 fn view_after(parent: View, builder: Slot) -> View {
-    View::new(parent.round + u64::from(builder != parent.leader), builder)
+    let round = if builder == parent.leader { parent.round } else { parent.round + 1 };
+    View::new(round, builder)
 }
 
 impl Replica {
@@ -93,11 +105,17 @@ impl Replica {
     pub(crate) fn build_block(&mut self) {
         let round = self.voting.round();
         let is_turn = self.voting.builds_in == Some(round) && self.voting.driver.awaits_proposal();
-        if !is_turn || self.voting.journal.own(round, Step::Propose).is_some() || self.declines() {
+        if !is_turn {
+            return;
+        }
+        let has_proposed = self.voting.journal.own(round, Step::Propose).is_some();
+        if has_proposed || self.declines() {
             return;
         }
         let Some(wall) = self.wall() else { return };
+
         let snapshot = self.is_snapshot_due();
+        // A recovering peer may not vote until more blocks are decided, so it asks an idle leader for them.
         let is_requested =
             self.peers.wants_block(self.now) && self.now.since(self.demand.decided_at) >= self.options.timeout;
         let has_reason = !self.mempool.is_empty() || self.is_block_due() || snapshot || is_requested;
@@ -105,17 +123,20 @@ impl Replica {
         if round == 0 && (self.is_busy() || !has_reason) {
             return;
         }
+
         let (time_of_change, _) = self.next_times(wall, round, false);
         let frames = self.mempool.select(self.frame_budget(), |frame| self.change_in(frame, time_of_change).is_some());
         if self.awaits_mandate(&frames) {
             return;
         }
+        // A block with a membership change has no other entry: no second frame, no snapshot marker and no tick.
         let change = frames.first().and_then(|frame| self.change_in(frame, time_of_change));
         let body = Body { frames, snapshot: snapshot && change.is_none() };
-        // A block with a membership change has no other entry.
         let raise = self.proposed_raise(round);
         let has_tick = change.is_none() && (self.level.has_ticks() || raise.is_some());
-        let (parent, (log_time, tick)) = (self.chain.head(), self.next_times(wall, round, has_tick));
+        let (log_time, tick) = self.next_times(wall, round, has_tick);
+
+        let parent = self.chain.head();
         let header = BlockHeader {
             service: self.service,
             epoch: self.chain.newest().epoch(),
@@ -135,14 +156,16 @@ impl Replica {
 
     /// Checks that a header extends the chain.
     pub(crate) fn check_header(&self, header: &BlockHeader) -> Result<(), Fault> {
-        let (parent, builder) = (self.chain.head(), header.view.leader);
-        let is_valid = (header.service, header.height, header.parent)
-            == (self.service, self.voting.height, parent.hash)
+        let parent = self.chain.head();
+        let builder = header.view.leader;
+        let follows_head =
+            (header.service, header.height, header.parent) == (self.service, self.voting.height, parent.hash);
+        let is_valid = follows_head
             && self.chain.admits(header)
             && self.chain.newest().voter(builder).is_some()
             && header.view == view_after(parent.view, builder)
             && header.log_time >= self.chain.log_time();
-        is_valid.then_some(()).ok_or(Fault::InvalidBlock)
+        if is_valid { Ok(()) } else { Err(Fault::InvalidBlock) }
     }
 
     /// Checks that a proposed block is valid. It changes the membership exactly if one of its frames asks for that.
@@ -150,7 +173,7 @@ impl Replica {
         self.check_header(block.header())?;
         let requested = body.frames.iter().find_map(|frame| self.change_in(frame, block.header().log_time));
         let is_valid = block.header().change == requested && block.body().len() <= self.options.block_bytes;
-        is_valid.then_some(()).ok_or(Fault::InvalidBlock)
+        if is_valid { Ok(()) } else { Err(Fault::InvalidBlock) }
     }
 
     /// Returns this voter's objection to a block that `proposer` has built for `round`, if it has one.
@@ -162,6 +185,7 @@ impl Replica {
         body: &Body,
     ) -> Result<(), Fault> {
         let header = block.header();
+        // A snapshot marker is hasty if it follows the last one too closely.
         let is_hasty = body.snapshot && !self.allows_snapshot(SNAPSHOT_PAUSE / 2);
         // A correct proposer may not know of a raise yet, so later rounds do not insist on it or on a tick.
         let may_omit = header.change.is_some() || round > 0;
@@ -173,6 +197,7 @@ impl Replica {
         {
             return Err(Fault::UnacceptableBlock);
         }
+
         let is_full = header.change.is_some() || self.mempool.is_full_block(block, body, self.options.block_bytes);
         // Under overload, no block may satisfy all voters. A successor that censors is deposed at a later height.
         if round == 0 && self.mempool.is_censored(self.now, body, is_full) && !planted!("censorship-ignored") {

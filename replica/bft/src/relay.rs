@@ -21,11 +21,14 @@ impl Replica {
 
     /// Passes on a ballot that is counted for the first time, if it has come from its `signer`. A copy is never copied.
     pub(crate) fn relay(&mut self, from: Slot, signer: Slot, signed: SignedBallot) {
-        let Some(deaf) = self.unheard_by.get(&signer).filter(|_| from == signer) else { return };
+        if from != signer {
+            return;
+        }
+        let Some(cut_off) = self.unheard_by.get(&signer) else { return };
         // A voter that lags further fetches the decided blocks.
         let previous = self.chain.head().height.prev();
         let is_voting = |peer: &Slot| self.peers.head(*peer).is_some_and(|head| head >= previous);
-        let recipients: Vec<Slot> = deaf.iter().copied().filter(is_voting).collect();
+        let recipients: Vec<Slot> = cut_off.iter().copied().filter(is_voting).collect();
         if recipients.is_empty() || planted!("ballots-not-relayed") {
             return;
         }
@@ -33,6 +36,8 @@ impl Replica {
             Step::Propose => self.proposal_message(signed),
             _ => Some(Message::Ballots(vec![signed])),
         };
-        self.out.send.extend(message.map(|message| (recipients, message)));
+        if let Some(message) = message {
+            self.out.send.push((recipients, message));
+        }
     }
 }

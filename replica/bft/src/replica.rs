@@ -53,8 +53,10 @@ pub struct Timing {
 pub struct Replica {
     pub(crate) service: ServiceId,
     pub(crate) admin: AdminPin,
-    /// The newest known mandate, and the height after which it holds.
-    pub(crate) mandate: (Height, Mandate),
+    /// The newest known mandate.
+    pub(crate) mandate: Mandate,
+    /// The height after which `mandate` holds.
+    pub(crate) mandate_height: Height,
     pub(crate) me: Slot,
     pub(crate) key: PublicKey,
     pub(crate) signer: Arc<dyn Signer>,
@@ -70,6 +72,7 @@ pub struct Replica {
     pub(crate) is_clock_disputed: bool,
     pub(crate) ticks: Ticks,
     pub(crate) level: Level,
+    /// The time at which this replica next broadcasts its status.
     status_at: Moment,
     /// The earliest time for the next report about this replica.
     pub(crate) report_at: Moment,
@@ -125,18 +128,29 @@ impl Replica {
         now: Moment,
     ) -> Self {
         let mut history = History::new(genesis);
-        // After damage to the log, the changes may have a gap. Peers supply the rest.
-        let _ = recovered.epochs.values().try_for_each(|change| history.extend(change).map(drop));
+        for change in recovered.epochs.values() {
+            // After damage to the log, the changes may have a gap. Peers supply the rest.
+            if history.extend(change).is_err() {
+                break;
+            }
+        }
         let logged_epochs = recovered.epochs.values().chain(&recovered.unproven_epochs);
         let is_detached = |change: &&EpochChange| change.header.epoch >= history.newest().epoch();
         let detached_epochs = logged_epochs.filter(is_detached).cloned().collect();
+
         let head = chain.head().height;
-        let incomplete = recovered.incomplete_through();
+        let (silent_through, lost_through) = match recovered.incomplete_through() {
+            Some(height) => (height, Height::ZERO),
+            // Ballots may be missing at any height, until `estimate_lost_height` finds a bound.
+            None => (Height::ZERO, Height::new(u64::MAX)),
+        };
         let is_founder = head == Height::ZERO && recovered.damage.is_none() && chain.newest().voter(me).is_some();
+
         let mut replica = Replica {
             service: genesis.service,
             admin: AdminPin::of(genesis).expect("the genesis is Byzantine"),
-            mandate: (Height::ZERO, Mandate::Admin),
+            mandate: Mandate::Admin,
+            mandate_height: Height::ZERO,
             me,
             key: signer.public_key(),
             signer,
@@ -165,8 +179,8 @@ impl Replica {
             writes: WriteQueue::new(head),
             space: Space::default(),
             saved: None,
-            silent_through: incomplete.unwrap_or_default(),
-            lost_through: if incomplete.is_none() { Height::new(u64::MAX) } else { Height::ZERO },
+            silent_through,
+            lost_through,
             client_keys: BTreeSet::new(),
             applied: Height::ZERO,
             is_fenced: false,
@@ -188,8 +202,11 @@ impl Replica {
     /// Runs timers, spreads frames and proposes. The host calls this after each batch of events, and at the
     /// [deadline](Self::deadline).
     pub fn poll(&mut self, now: Moment, wall: LogTime) {
-        (self.now, self.clock) = (now, Some((now, wall)));
+        self.now = now;
+        self.clock = Some((now, wall));
         self.estimate_lost_height();
+
+        // An expired timer can start a round in which this replica proposes, so repeat until none has expired.
         loop {
             self.poll_space();
             self.build_block();
@@ -199,6 +216,7 @@ impl Replica {
             }
             self.settle();
         }
+
         self.spread_frames();
         self.resend_if_due();
         self.poll_catch_up();
@@ -225,23 +243,32 @@ impl Replica {
         self.now = now;
         let Some(peer) = self.peers.get_mut(from) else { return };
         peer.heard_at = Some(now);
+
         let message = message.into_inner();
-        let handled = match (message.voting_height(), message) {
-            (Some(height), message) => {
-                peer.status.iter_mut().for_each(|status| status.head = status.head.max(height.prev()));
-                self.on_voting_message(from, height, message)
+        let handled = if let Some(height) = message.voting_height() {
+            // A peer that votes on a height has decided the one below it.
+            if let Some(status) = &mut peer.status {
+                status.head = status.head.max(height.prev());
             }
-            (_, Message::Frames { head, frames }) => self.on_frames(from, head, frames),
-            (_, Message::Blocks(blocks)) => self.on_blocks(from, blocks),
-            (_, Message::Epochs(changes)) => self.on_epochs(&changes),
-            (_, message) => {
-                match message {
-                    Message::Fetch(after) => peer.requested = Some(after),
-                    Message::Status(status) => self.on_status(from, status),
-                    Message::Evidence(evidence) => self.add_evidence(*evidence),
-                    _ => {}
+            self.on_voting_message(from, height, message)
+        } else {
+            match message {
+                Message::Frames { head, frames } => self.on_frames(from, head, frames),
+                Message::Blocks(blocks) => self.on_blocks(from, blocks),
+                Message::Epochs(changes) => self.on_epochs(&changes),
+                Message::Fetch(after) => {
+                    peer.requested = Some(after);
+                    Ok(())
                 }
-                Ok(())
+                Message::Status(status) => {
+                    self.on_status(from, status);
+                    Ok(())
+                }
+                Message::Evidence(evidence) => {
+                    self.add_evidence(*evidence);
+                    Ok(())
+                }
+                _ => Ok(()),
             }
         };
         self.report(from, handled);
@@ -262,20 +289,25 @@ impl Replica {
         self.now = now;
         let ballots: Vec<_> = self.voting.journal.own_between(self.writes.durable, seq).collect();
         self.writes.on_durable(seq);
-        ballots.into_iter().for_each(|signed| self.publish(signed));
+        for signed in ballots {
+            self.publish(signed);
+        }
         self.settle();
     }
 
     /// Notes that the connection from a member has closed. Nobody waits for its proposals until it is back.
     pub fn on_disconnected(&mut self, slot: Slot) {
         if let Some(peer) = self.peers.get_mut(slot) {
-            (peer.heard_at, peer.status, peer.has_disconnected) = (None, None, true);
+            peer.heard_at = None;
+            peer.status = None;
+            peer.has_disconnected = true;
         }
     }
 
     /// Adapts the timeouts to the network.
     pub fn set_timing(&mut self, Timing { silence, delay }: Timing) {
-        (self.peers.timeout, self.delay) = (silence, delay);
+        self.peers.timeout = silence;
+        self.delay = delay;
         self.mempool.timeout = self.block_timeout();
     }
 
@@ -306,7 +338,9 @@ impl Replica {
 
     /// Sets whether this replica cannot execute blocks. It then still votes, but declines to lead.
     pub fn set_fenced(&mut self, is_fenced: bool) {
-        (self.is_fenced, self.status_at) = (is_fenced, self.now);
+        self.is_fenced = is_fenced;
+        // The status tells the peers whether this replica declines, so the next poll sends one.
+        self.status_at = self.now;
     }
 
     /// Sets whether this replica declines to lead because it is slow. The host must know of a correct voter that does
@@ -318,7 +352,8 @@ impl Replica {
     /// Makes a leader decline to propose, so that the next voter takes over.
     pub fn hand_over(&mut self) {
         if self.proposer(0) == self.me {
-            (self.is_handing_over, self.status_at) = (true, self.now);
+            self.is_handing_over = true;
+            self.status_at = self.now;
         }
     }
 
@@ -327,6 +362,7 @@ impl Replica {
         self.mempool.forgive(self.now);
     }
 
+    /// Returns true if this replica does not propose new blocks, even when it is its turn.
     pub(crate) fn declines(&self) -> bool {
         self.is_fenced || self.is_degraded || self.is_handing_over || !self.may_sign()
     }
@@ -337,10 +373,10 @@ impl Replica {
         self.chain.newest().voter(self.me) == Some(self.key.replica_id()) && !self.is_recovering()
     }
 
-    /// Replaces a height that was lost with an upper bound, once a quorum of the other voters has reported. This
-    /// replica has voted at most one above its last decided height. One correct voter in any quorum voted for that
-    /// block, and so is at most one below it. A liar in the first quorum can inflate the bound, so later reports may
-    /// lower it. The voters after a membership change need not have voted for that change, so its height counts too.
+    /// Replaces a height that was lost with an upper bound, once a quorum of the other voters has reported.
+    ///
+    /// This replica has voted at most one above its last decided height. One correct voter in any quorum voted for that
+    /// block, and so is at most one below it. The bound is therefore two above the highest head in a quorum.
     fn estimate_lost_height(&mut self) {
         if self.voting.height > self.lost_through {
             return;
@@ -349,15 +385,21 @@ impl Replica {
         let intact_voters = self.peers.live_voters(self.config(), self.now).filter(|status| !status.wants_block);
         let mut heads: Vec<Height> = intact_voters.map(|status| status.head).collect();
         heads.sort_unstable();
-        if let Some(highest) = heads.get(self.config().quorum() - 1) {
-            let changed_at = self.history.changes_from(Epoch::FIRST).last().map(|change| change.header.height);
-            let highest = self.chain.head().height.max(*highest).max(changed_at.unwrap_or_default());
-            self.lost_through = self.lost_through.min(highest.plus(2));
-        }
+        // Of all quorums, the one with the lowest heads gives the tightest bound.
+        let Some(&highest_in_quorum) = heads.get(self.config().quorum() - 1) else { return };
+
+        // The voters after a membership change need not have voted for that change, so its height counts too.
+        let changed_at = self.history.changes_from(Epoch::FIRST).last().map(|change| change.header.height);
+        let highest = self.chain.head().height.max(highest_in_quorum).max(changed_at.unwrap_or_default());
+        // A liar in the first quorum can inflate the bound, so later reports may lower it.
+        self.lost_through = self.lost_through.min(highest.plus(2));
     }
 
+    /// Returns the last reading of the wall clock plus the time since then, or `None` before the first poll.
     pub(crate) fn wall(&self) -> Option<LogTime> {
-        self.clock.map(|(at, wall)| LogTime::from_millis(wall.as_millis().saturating_add(self.now.since(at) / 1000)))
+        let (read_at, reading) = self.clock?;
+        let elapsed_ms = self.now.since(read_at) / 1000;
+        Some(LogTime::from_millis(reading.as_millis().saturating_add(elapsed_ms)))
     }
 
     pub(crate) fn update_peers(&mut self) {
@@ -373,7 +415,10 @@ impl Replica {
         self.out.send.push((self.peers.slots(), message));
     }
 
+    /// Tells the host if a peer's message was refused.
     pub(crate) fn report(&mut self, from: Slot, handled: Result<(), Fault>) {
-        self.out.faults.extend(handled.err().map(|fault| (from, fault)));
+        if let Err(fault) = handled {
+            self.out.faults.push((from, fault));
+        }
     }
 }

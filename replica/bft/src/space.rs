@@ -64,17 +64,24 @@ impl Default for Space {
 }
 
 impl Space {
+    /// Deducts a queued record from the space that is left.
     pub fn on_queued(&mut self, bytes: usize, ends_height: bool) {
-        let bytes = bytes as u64 + u64::from(ends_height) * HEIGHT_OVERHEAD;
+        let padding = if ends_height { HEIGHT_OVERHEAD } else { 0 };
+        let bytes = bytes as u64 + padding;
         self.left.bytes = self.left.bytes.map(|left| left.saturating_sub(bytes));
     }
 
     pub fn on_decided(&mut self, body: &Body) {
-        let bytes = HEIGHT_OVERHEAD + body.frames.iter().map(|frame| frame.as_bytes().len() as u64).sum::<u64>();
-        self.since_marker = if body.snapshot { 0 } else { self.since_marker + bytes };
-        self.left.wants_snapshot &= !body.snapshot;
+        if body.snapshot {
+            self.since_marker = 0;
+            self.left.wants_snapshot = false;
+        } else {
+            let frame_bytes: u64 = body.frames.iter().map(|frame| frame.as_bytes().len() as u64).sum();
+            self.since_marker += HEIGHT_OVERHEAD + frame_bytes;
+        }
     }
 
+    /// Returns true if there is space left for frames of a class.
     pub fn takes(&self, class: FrameClass) -> bool {
         self.left.bytes[class as usize] > 0
     }
@@ -85,7 +92,12 @@ impl Space {
     }
 
     fn takes_frame(&self, frame: &Frame) -> bool {
-        self.takes(FrameClass::Large) || self.classifier.as_ref().is_some_and(|it| self.takes(it.classify(frame)))
+        // While large frames fit, all do, and the class does not matter.
+        if self.takes(FrameClass::Large) {
+            return true;
+        }
+        let Some(classifier) = &self.classifier else { return false };
+        self.takes(classifier.classify(frame))
     }
 
     pub fn refuses(&self, frame: &Frame) -> bool {
@@ -108,7 +120,8 @@ impl Space {
 impl Replica {
     /// Passes in a measurement that accounts for all records that the host has taken.
     pub fn set_log_space(&mut self, space: LogSpace, classifier: Arc<dyn Classifier>) {
-        (self.space.left, self.space.classifier) = (space, Some(classifier));
+        self.space.left = space;
+        self.space.classifier = Some(classifier);
     }
 
     /// Drops the frames that are refused, and handles the proposals that have waited for space.

@@ -78,10 +78,11 @@ impl Replica {
     /// Returns the proposer of round 0, if that round is under way and a quorum is able to vote.
     pub fn leader(&self) -> Option<Slot> {
         let proposer = self.proposer(0);
-        let is_reachable = match proposer == self.me {
+        let is_reachable = if proposer == self.me {
             // A former leader that returns has not seen the blocks of its successor yet.
-            true => self.network_head() <= self.voting.height,
-            false => self.peers.live(proposer, self.now).is_some(),
+            self.network_head() <= self.voting.height
+        } else {
+            self.peers.live(proposer, self.now).is_some()
         };
         let is_established = self.chain.head().height > Height::ZERO && self.voting.round() == 0;
         (is_established && is_reachable && self.has_signing_quorum()).then_some(proposer)
@@ -101,27 +102,39 @@ impl Replica {
         if member == self.me {
             return Some((self.chain.head().height, self.now));
         }
-        Some((self.peers.live(member, self.now)?.head, self.peers.get(member)?.heard_at?))
+        let status = self.peers.live(member, self.now)?;
+        let heard_at = self.peers.get(member)?.heard_at?;
+        Some((status.head, heard_at))
     }
 
     /// Returns the highest head that f+1 live voters claim, or the local one if that is higher.
     pub fn network_head(&self) -> Height {
-        let mut heads: Vec<Height> = self.peers.live_voters(self.config(), self.now).map(|it| it.head).collect();
+        let mut heads: Vec<Height> =
+            self.peers.live_voters(self.config(), self.now).map(|status| status.head).collect();
         heads.sort_unstable_by(|a, b| b.cmp(a));
-        heads.get(self.config().liars_max()).copied().unwrap_or_default().max(self.chain.head().height)
+        // The f highest claims may all be lies.
+        let credible_head = heads.get(self.config().liars_max()).copied().unwrap_or_default();
+        credible_head.max(self.chain.head().height)
     }
 
     /// Returns true if this replica and its live peers include a quorum.
     pub(crate) fn has_quorum(&self) -> bool {
         let configuration = self.chain.newest();
-        let me = usize::from(configuration.voter(self.me).is_some());
-        me + self.peers.live_voters(configuration, self.now).count() >= configuration.quorum()
+        let mut live = self.peers.live_voters(configuration, self.now).count();
+        if configuration.voter(self.me).is_some() {
+            live += 1;
+        }
+        live >= configuration.quorum()
     }
 
     /// Like [`Self::has_quorum`], without the voters that are silent because they may have lost ballots.
     fn has_signing_quorum(&self) -> bool {
         let others = self.peers.live_voters(self.chain.newest(), self.now).filter(|status| !status.wants_block);
-        usize::from(self.may_sign()) + others.count() >= self.chain.newest().quorum()
+        let mut signers = others.count();
+        if self.may_sign() {
+            signers += 1;
+        }
+        signers >= self.chain.newest().quorum()
     }
 
     /// Returns true if a correct member is waiting for the next block, or the disk has no space even for a read.
@@ -132,8 +145,10 @@ impl Replica {
 
     /// Returns true if a voter may be expected to propose. Just after startup, peers have not had time to connect.
     pub(crate) fn is_willing(&self, voter: Slot) -> bool {
+        if voter == self.me {
+            return !self.declines();
+        }
         match self.peers.live(voter, self.now) {
-            _ if voter == self.me => !self.declines(),
             Some(status) => !status.declines,
             None if self.peers.get(voter).is_some_and(|peer| peer.has_disconnected) => false,
             None => self.now.since(self.started_at) < self.options.timeout,

@@ -49,34 +49,49 @@ impl Ticks {
     /// Returns the tick for a block. A leader states all time that is not counted yet. Any other proposer states so
     /// little that every voter accepts it, even one that has just started.
     fn next(&self, now: Moment, is_leader: bool) -> u64 {
-        match is_leader {
-            true => now.since(self.counted),
-            false => now.since(self.counted.max(self.updated_at)).min(TICK_TOLERANCE / 2),
+        if is_leader {
+            return now.since(self.counted);
         }
+        let uncounted = now.since(self.counted.max(self.updated_at));
+        uncounted.min(TICK_TOLERANCE / 2)
     }
 
     /// No proposer may run the clock fast. A leader may not run it slow either, because it would stay.
     fn accepts(&self, now: Moment, tick: u64, is_leader: bool) -> bool {
-        let (counted, tolerance) = (self.counted.plus(tick), TICK_TOLERANCE + self.drift(now));
-        counted.since(now) <= tolerance && (now.since(counted) <= tolerance || !is_leader)
+        let counted = self.counted.plus(tick);
+        let tolerance = TICK_TOLERANCE + self.drift(now);
+        let is_not_fast = counted.since(now) <= tolerance;
+        let is_not_slow = now.since(counted) <= tolerance;
+        is_not_fast && (is_not_slow || !is_leader)
     }
 
+    /// Returns the microseconds by which two monotonic clocks may have drifted apart since the last decided tick.
     fn drift(&self, now: Moment) -> u64 {
         now.since(self.updated_at) / DRIFT_DIVISOR
     }
 
+    /// Adds a decided tick to the sum, or starts the sum again.
     fn on_decided(&mut self, now: Moment, block: Digest, tick: u64, has_new_builder: bool) {
-        let round = self.seen.take().filter(|(seen, _)| *seen == block).map(|(_, round)| round);
-        if !self.is_running || has_new_builder || round.is_some_and(|round| round > 0) {
+        // The round is known only if this replica has built or judged the block.
+        let round = match self.seen.take() {
+            Some((seen, round)) if seen == block => Some(round),
+            _ => None,
+        };
+        let is_from_later_round = round.is_some_and(|round| round > 0);
+        if !self.is_running || has_new_builder || is_from_later_round {
             *self = Ticks { is_running: round.is_some(), ..Ticks::new(now) };
             return;
         }
+
         // Drift is forgiven only in the outer half of the tolerance, so a correct leader loses no time to it.
         let counted = self.counted.plus(tick);
         let excess = |distance: u64| distance.saturating_sub(TICK_TOLERANCE / 2).min(self.drift(now));
-        let corrected = counted.plus(excess(now.since(counted))).as_micros() - excess(counted.since(now));
+        let forgiven_lag = excess(now.since(counted));
+        let forgiven_lead = excess(counted.since(now));
+        let corrected = counted.plus(forgiven_lag).as_micros() - forgiven_lead;
         // If a quorum has overruled this voter, it must still accept the ticks from now on.
-        (self.counted, self.updated_at) = (Moment::from_micros(corrected).min(now.plus(TICK_TOLERANCE)), now);
+        self.counted = Moment::from_micros(corrected).min(now.plus(TICK_TOLERANCE));
+        self.updated_at = now;
     }
 }
 
@@ -88,12 +103,14 @@ impl Replica {
         // Rounds also fail on a slow network, where the wall clock is still the better time.
         let blames_clocks = self.is_clock_disputed || self.voting.has_refused_timestamp;
         let continued = self.timestamp_without_clocks(round, tick).filter(|_| blames_clocks);
-        (continued.unwrap_or(wall.max(self.chain.log_time())), tick)
+        let timestamp = continued.unwrap_or(wall.max(self.chain.log_time()));
+        (timestamp, tick)
     }
 
     /// Returns true if this voter accepts the timestamp and the tick of a new block.
     pub(crate) fn judge_times(&mut self, proposer: Slot, round: u32, block: &Block, may_omit_tick: bool) -> bool {
-        let (header, tick) = (block.header(), Body::tick_of(block.body()));
+        let header = block.header();
+        let tick = Body::tick_of(block.body());
         self.ticks.on_proposed(block.hash(), round);
         let is_tick_acceptable = match tick {
             Some(tick) => {
@@ -105,9 +122,12 @@ impl Replica {
             }
             None => may_omit_tick || !self.level.has_ticks(),
         };
+
         let continues_parent = self.timestamp_without_clocks(round, tick) == Some(header.log_time);
         let is_timely = continues_parent || self.is_timely(header.log_time, round);
-        self.voting.has_refused_timestamp |= !is_timely;
+        if !is_timely {
+            self.voting.has_refused_timestamp = true;
+        }
         is_tick_acceptable && is_timely
     }
 
@@ -115,7 +135,8 @@ impl Replica {
     pub(crate) fn count_tick(&mut self, block: &Block) {
         if self.level.has_ticks() {
             let tick = Body::tick_of(block.body()).unwrap_or(0);
-            self.ticks.on_decided(self.now, block.hash(), tick, block.view() != self.chain.head().view);
+            let has_new_builder = block.view() != self.chain.head().view;
+            self.ticks.on_decided(self.now, block.hash(), tick, has_new_builder);
         } else {
             self.ticks = Ticks::new(self.now);
         }
@@ -125,17 +146,23 @@ impl Replica {
     /// such a dispute, so it is also assumed once every voter's proposal has failed.
     fn timestamp_without_clocks(&self, round: u32, tick: Option<u64>) -> Option<LogTime> {
         let is_disputed = self.is_clock_disputed || round as usize > self.chain.newest().voters().len();
-        let time = self.chain.log_time().as_millis().saturating_add(tick.unwrap_or(0) / 1_000);
-        (is_disputed && self.level.has_ticks()).then_some(LogTime::from_millis(time))
+        if !is_disputed || !self.level.has_ticks() {
+            return None;
+        }
+        let tick_ms = tick.unwrap_or(0) / 1_000;
+        Some(LogTime::from_millis(self.chain.log_time().as_millis().saturating_add(tick_ms)))
     }
 
+    /// Returns true if a block's timestamp is close enough to the wall clock, or there is no reading of that clock yet.
     fn is_timely(&self, log_time: LogTime, round: u32) -> bool {
         let Some(wall) = self.wall().filter(|_| !planted!("any-timestamp")) else { return true };
         // Log time never decreases, so it stands still while it is ahead of the clocks.
         let expected = wall.max(self.chain.log_time()).as_millis();
         let tolerance = CLOCK_TOLERANCE_MS << round.min(CLOCK_DOUBLINGS_MAX);
         let latest = wall.as_millis().saturating_add(tolerance).max(expected);
-        (expected.saturating_sub(tolerance + self.delay / 1_000)..=latest).contains(&log_time.as_millis())
+        // The block may have spent the network's delay in transit.
+        let earliest = expected.saturating_sub(tolerance + self.delay / 1_000);
+        (earliest..=latest).contains(&log_time.as_millis())
     }
 }
 
