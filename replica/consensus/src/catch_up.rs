@@ -82,7 +82,8 @@ impl CatchUp {
 
     /// The peer's delay is added only here, because it grows while a large reply is in transit.
     fn next_request_at(&self, timing: &Timing) -> Moment {
-        self.retry_at.plus(self.requested.map_or(0, |_| timing.delay(self.peer)))
+        let delay = if self.requested.is_some() { timing.delay(self.peer) } else { 0 };
+        self.retry_at.plus(delay)
     }
 
     /// Discards the staged blocks, so that the next request starts from the head.
@@ -106,6 +107,7 @@ impl Replica {
         self.catch_up_from(now, self.source_of(tip), tip, out);
     }
 
+    /// Like [`Self::catch_up_to`], and asks `peer` first. A catch-up in progress keeps its peer, and only aims higher.
     fn catch_up_from(&mut self, now: Moment, peer: Slot, tip: BlockRef, out: &mut Effects) {
         if !self.lacks(tip) {
             return;
@@ -116,6 +118,7 @@ impl Replica {
             }
             return;
         }
+
         // The service is unavailable while a nominated leader fetches, so limit both the distance and the time.
         let is_nominee = matches!(self.role, Role::Candidate(_)) && self.view.leader == self.me;
         if is_nominee && tip.height.above(self.chain.head().height) > self.options.lead_lag {
@@ -167,16 +170,19 @@ impl Replica {
     /// Ends the pause of a catch-up that waited for the disk. One reply of small blocks can cause such a pause, so
     /// waiting for the retry timer would limit the rate to one reply per heartbeat.
     pub(crate) fn resume_catch_up(&mut self, now: Moment, out: &mut Effects) {
-        if let Some(catch_up) = self.catch_up.as_mut().filter(|catch_up| catch_up.requested.is_none()) {
+        if let Some(catch_up) = &mut self.catch_up
+            && catch_up.requested.is_none()
+        {
             catch_up.retry_at = now;
             self.continue_catch_up(now, out);
         }
     }
 
+    /// Asks the current peer for the blocks above the anchor, unless fetching is paused.
     fn request_blocks(&mut self, now: Moment, out: &mut Effects) {
         self.drop_orphaned_branch();
         let head = self.chain.head();
-        let sources = self.sources().len().max(1);
+        let source_count = self.sources().len().max(1);
         let disk_is_behind = self.is_disk_behind();
         let Some(catch_up) = &mut self.catch_up else { return };
         // While a snapshot is being installed, peers would only offer it again.
@@ -184,6 +190,7 @@ impl Replica {
             catch_up.retry_at = now.plus(self.options.heartbeat);
             return;
         }
+
         if catch_up.staged.last().is_some_and(|last| last.height() >= catch_up.tip.height) {
             // The staged blocks have passed the tip's height without reaching it, so they belong to an abandoned view.
             catch_up.clear_staged();
@@ -191,19 +198,28 @@ impl Replica {
         if catch_up.base.is_none() && head.height >= catch_up.tip.height {
             // The local chain has diverged at or below the tip's height. Anchor below the tip, because the peer may
             // have nothing above it.
-            catch_up.base = self.chain.at(catch_up.tip.height.prev().max(self.committed.height));
+            let below_tip = catch_up.tip.height.prev().max(self.committed.height);
+            catch_up.base = self.chain.at(below_tip);
         }
-        let anchor = catch_up.staged.last().map_or(catch_up.base.unwrap_or(head), Block::reference);
+        let anchor = match catch_up.staged.last() {
+            Some(last_staged) => last_staged.reference(),
+            None => catch_up.base.unwrap_or(head),
+        };
+
+        let doublings = (catch_up.unanswered / source_count).min(BACKOFF_DOUBLINGS_MAX);
+        let timeout = (4 * self.options.heartbeat) << doublings;
         catch_up.requested = Some(anchor.height);
-        catch_up.retry_at =
-            now.plus((4 * self.options.heartbeat) << (catch_up.unanswered / sources).min(BACKOFF_DOUBLINGS_MAX));
-        let (peer, tip) = (catch_up.peer, catch_up.tip);
+        catch_up.retry_at = now.plus(timeout);
+        let peer = catch_up.peer;
+        let tip = catch_up.tip;
         self.send(out, peer, Message::Fetch { after: anchor.height, anchor: anchor.hash, tip });
     }
 
     /// Moves on from a peer that has nothing useful. Unless blocks are staged, the next request starts from the head.
     pub(crate) fn try_next_peer(&mut self, now: Moment) {
-        if let Some(catch_up) = self.catch_up.as_mut().filter(|catch_up| catch_up.staged.is_empty()) {
+        if let Some(catch_up) = &mut self.catch_up
+            && catch_up.staged.is_empty()
+        {
             catch_up.base = None;
         }
         self.rotate_peer(now);
@@ -265,6 +281,7 @@ impl Replica {
         self.send(out, from, fetched);
     }
 
+    /// Handles a peer's reply to a request for the blocks above `after`. The reply may be late.
     pub(crate) fn on_fetched(
         &mut self,
         now: Moment,
@@ -274,10 +291,13 @@ impl Replica {
         committed: BlockRef,
         out: &mut Effects,
     ) -> Result<(), Reject> {
-        let last = blocks.as_ref().ok().and_then(|blocks| blocks.last()).map(Block::reference);
+        let last = match &blocks {
+            Ok(blocks) => blocks.last().map(Block::reference),
+            Err(_) => None,
+        };
         let leads = matches!(self.role, Role::Leader(_));
-        let unrequested = last.filter(|last| self.catch_up.is_none() && !leads && self.lacks(*last));
-        if let Some(last) = unrequested {
+        let starts_catch_up = self.catch_up.is_none() && !leads && last.is_some_and(|last| self.lacks(last));
+        if starts_catch_up && let Some(last) = last {
             // The request was made in an earlier view. Use the blocks anyway: if the link is slower than the view
             // changes, every reply arrives that late.
             self.catch_up = Some(CatchUp::new(last, from, now));
@@ -291,13 +311,16 @@ impl Replica {
             Some(_) if last.is_some() => false,
             Some(_) | None => return Err(Reject::Unexpected),
         };
+
         match blocks {
             Ok(blocks) if !blocks.is_empty() => {
-                let taken = self.accept_blocks(now, from, blocks, awaited, out);
-                if taken.is_err() && unrequested.is_some() {
-                    self.catch_up = None;
+                if let Err(reject) = self.accept_blocks(now, from, blocks, awaited, out) {
+                    // A catch-up that only this reply has started ends with it.
+                    if starts_catch_up {
+                        self.catch_up = None;
+                    }
+                    return Err(reject);
                 }
-                taken?;
             }
             Err(FetchRefusal::Diverged) => self.step_back(now, after),
             Err(FetchRefusal::Compacted { snapshot }) => self.on_offer(now, from, after, snapshot, out),
@@ -328,10 +351,9 @@ impl Replica {
         if self.has_caught_up() {
             self.catch_up = None;
             self.try_to_lead(now, out);
-        } else if self
-            .catch_up
-            .as_ref()
-            .is_some_and(|catch_up| catch_up.requested.is_none() && catch_up.retry_at <= now)
+        } else if let Some(catch_up) = &self.catch_up
+            && catch_up.requested.is_none()
+            && catch_up.retry_at <= now
         {
             self.request_blocks(now, out);
         }
@@ -344,9 +366,11 @@ impl Replica {
         let head = self.chain.head().height;
         match &mut self.catch_up {
             Some(catch_up) if catch_up.staged.is_empty() && refused > self.committed.height => {
-                let from = head.min(catch_up.tip.height.prev());
-                let below = from.get().saturating_sub(2 * from.above(refused) + 1);
-                let height = Height::new(below).min(refused.prev()).max(self.committed.height);
+                // The anchors lie 0, 1, 3, 7 and so on below the first one, but never below the commit pointer.
+                let first_anchor = head.min(catch_up.tip.height.prev());
+                let distance = 2 * first_anchor.above(refused) + 1;
+                let stepped_back = Height::new(first_anchor.get().saturating_sub(distance));
+                let height = stepped_back.min(refused.prev()).max(self.committed.height);
                 catch_up.base = self.chain.at(height);
                 catch_up.retry_at = now;
             }
@@ -368,6 +392,7 @@ impl Replica {
         committed: BlockRef,
         out: &mut Effects,
     ) {
+        // A peer with a newer epoch may follow a leader that this replica does not know as a voter.
         if current > self.view && (ahead || self.is_counted(current.leader)) && current.leader != self.me {
             self.view = current;
             self.become_follower(now, out);
@@ -393,11 +418,14 @@ impl Replica {
             self.view = rank.view;
             self.become_follower(now, out);
         }
+
         // A leader announces blocks before they are durable, so the current tip may have been lost in a crash. Aim for
         // the chain that a peer is known to have; the next leader announces the rest. Do not switch peers, though:
         // `from` may keep announcing its chain while it receives no requests.
-        let aims_higher = |catch_up: &&mut CatchUp| catch_up.yield_at.is_none() && catch_up.tip.rank() > rank.rank();
-        if let Some(catch_up) = self.catch_up.as_mut().filter(aims_higher) {
+        let aims_higher = |catch_up: &CatchUp| catch_up.yield_at.is_none() && catch_up.tip.rank() > rank.rank();
+        if let Some(catch_up) = &mut self.catch_up
+            && aims_higher(catch_up)
+        {
             catch_up.tip = rank;
             if catch_up.staged.last().is_some_and(|last| last.reference().rank() > rank.rank()) {
                 catch_up.clear_staged();

@@ -6,12 +6,26 @@ use alloc::vec::Vec;
 use lockstep_types::{BlockHeader, BlockRef, Configuration, Digest, Height, LogTime};
 
 use crate::planted::inject;
+
 /// References to all blocks from the base to the head. The base is the genesis, or the block of a durable snapshot
 /// below which the log was compacted.
 ///
 /// A membership change at height h is in force above h. Truncating the chain undoes the changes in the removed blocks.
 ///
 /// Heights are consecutive, views never decrease along the chain, and the base is committed.
+///
+/// For example, with a snapshot at height 10 and a membership change at height 12:
+///
+/// ```text
+/// height        10 (base)  11   12   13   14   15 (head)
+/// view          1.1        1.1  1.1  2.3  2.3  2.3
+/// epoch         1          1    1    2    2    2
+///
+/// changes       [(12, the configuration of epoch 2)]
+/// view_starts   [10, 13]
+/// ```
+///
+/// Block 14 [proves](Self::proves) that the change is committed, because it is the second block of a later view.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Chain {
     base: BlockRef,
@@ -40,7 +54,8 @@ impl Chain {
     /// Returns an empty chain above `base`, which has the given log time. `configuration` is in force above it.
     pub fn above(base: BlockRef, log_time: LogTime, configuration: Configuration) -> Self {
         let view_starts = Vec::from([base.height]);
-        let (blocks, changes) = (Vec::new(), Vec::new());
+        let blocks = Vec::new();
+        let changes = Vec::new();
         Chain { base, configuration, since: base.height, was_proved: false, blocks, changes, view_starts, log_time }
     }
 
@@ -64,8 +79,9 @@ impl Chain {
         if height == self.base.height {
             return Some(self.base);
         }
-        let above = height.get().checked_sub(self.base.height.get() + 1)?;
-        self.blocks.get(usize::try_from(above).ok()?).copied()
+        let index = height.get().checked_sub(self.base.height.get() + 1)?;
+        let index = usize::try_from(index).ok()?;
+        self.blocks.get(index).copied()
     }
 
     /// Returns true if `block` is on the chain.
@@ -81,7 +97,8 @@ impl Chain {
     /// Returns the configuration in force directly above `height`. Lower heights than the base get the base's
     /// configuration.
     pub fn configuration_above(&self, height: Height) -> &Configuration {
-        self.configurations_above(height).next().expect("a chain always has a configuration").1
+        let (_, configuration) = self.configurations_above(height).next().expect("a chain always has a configuration");
+        configuration
     }
 
     /// Returns the configuration in force above the head.
@@ -98,6 +115,7 @@ impl Chain {
     /// Returns the configurations from the one in force directly above `height` to the newest. Each comes with the
     /// height of its change, or the height of the base if that is unknown.
     pub fn configurations_above(&self, height: Height) -> impl Iterator<Item = (Height, &Configuration)> {
+        // The last change at or below `height` is in force there. Without one, the base's configuration is.
         let passed = self.changes.partition_point(|(change, _)| *change <= height);
         let base = (passed == 0).then_some((self.since, &self.configuration));
         let changes = &self.changes[passed.saturating_sub(1)..];
@@ -118,12 +136,18 @@ impl Chain {
             (Some(change), Some(above)) => above.height <= upto && above.view == change.view,
             (Some(_) | None, _) => false,
         };
+
+        // Visit the views that start above the change, newest first. `end` is the last height of each, up to `upto`.
+        let mut second_block = false;
         let mut end = upto.min(self.head().height);
-        let second_block = self.view_starts.iter().rev().take_while(|start| **start > height).any(|start| {
+        for start in self.view_starts.iter().rev().take_while(|start| **start > height) {
             let longer = end > *start;
+            if longer {
+                second_block = true;
+                break;
+            }
             end = end.min(start.prev());
-            longer
-        });
+        }
         second_block || own_view(height) || (self.was_proved && height <= self.base.height)
     }
 
@@ -153,13 +177,16 @@ impl Chain {
             header.height,
             header.view
         );
+
         let kept = usize::try_from(below.above(self.base.height)).expect("a chain fits in memory");
         self.blocks.truncate(kept);
         // Undo the membership changes in the truncated blocks.
         let kept_changes = self.changes.partition_point(|(height, _)| *height <= below);
         inject!(planted!("replaced-change-stays"), kept_changes = self.changes.len());
         self.changes.truncate(kept_changes);
-        self.view_starts.truncate(self.view_starts.partition_point(|start| *start <= below));
+        let kept_views = self.view_starts.partition_point(|start| *start <= below);
+        self.view_starts.truncate(kept_views);
+
         if let Some(change) = header.change {
             let next = self.newest().apply(&change);
             let next = next.unwrap_or_else(|error| panic!("{change} at {}: {error}", header.height));
@@ -183,9 +210,11 @@ impl Chain {
         let base = self.at(height).expect("the new base is on the chain");
         let (since, configuration) =
             self.configurations_above(height).next().expect("a chain always has a configuration");
-        (self.since, self.configuration) = (since, configuration.clone());
+        self.configuration = configuration.clone();
+        self.since = since;
         // The proof of the change may be among the dropped blocks, so record its result.
         self.was_proved = self.proves(since, height);
+
         self.base = base;
         let dropped = self.blocks.iter().take_while(|block| block.height <= height).count();
         self.blocks.drain(..dropped);

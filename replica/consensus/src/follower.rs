@@ -116,13 +116,15 @@ impl Replica {
         out: &mut Effects,
     ) -> Result<(), Reject> {
         self.follow(now, from, view, out)?;
+
         let height = block.height();
-        let anchored = self.chain.holds_hash(height.prev(), block.header().parent);
+        let has_parent = self.chain.holds_hash(height.prev(), block.header().parent);
         // The epoch can be checked only if the parent is present. A buffered block is checked when it is appended.
-        let fits = block.view() == view && height > Height::ZERO && (!anchored || self.is_valid(&block));
+        let fits = block.view() == view && height > Height::ZERO && (!has_parent || self.is_valid(&block));
         if !fits {
             return Err(Reject::InvalidBlock { height });
         }
+
         // A duplicate must not be appended again. That would truncate later blocks that are already acknowledged.
         let duplicate = self.chain.at(height).filter(|own| own.view == view);
         inject!(planted!("repeat-truncates"), duplicate = None);
@@ -135,8 +137,9 @@ impl Replica {
         if height <= self.committed.height {
             return Err(Reject::BelowCommitted { height, committed: self.committed.height });
         }
+
         self.note_leader_head(block.reference());
-        if anchored {
+        if has_parent {
             self.append(now, block, out);
             self.append_buffered(now, out);
             self.acknowledge(out);
@@ -193,13 +196,15 @@ impl Replica {
         loop {
             let head = self.chain.head();
             let Role::Follower(follower) = &mut self.role else { return };
-            follower.buffered = follower.buffered.split_off(&head.height.next());
-            match follower.buffered.remove(&head.height.next()) {
-                Some(block) if block.header().parent == head.hash && self.is_valid(&block) => {
-                    self.append(now, block, out)
-                }
-                Some(_) | None => return,
+            // Proposals at or below the head are obsolete.
+            let next_height = head.height.next();
+            follower.buffered = follower.buffered.split_off(&next_height);
+
+            let Some(block) = follower.buffered.remove(&next_height) else { return };
+            if block.header().parent != head.hash || !self.is_valid(&block) {
+                return;
             }
+            self.append(now, block, out);
         }
     }
 

@@ -12,6 +12,7 @@
 //! - A member has voted for a higher view and can rejoin only through a view change.
 
 use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 use lockstep_types::{Block, BlockHeader, BlockRef, Change, Digest, Height, LogTime, Slot, View, block::encode_body};
@@ -53,7 +54,8 @@ pub(crate) struct LeaderState {
     pub reads_in_round: VecDeque<(u64, ReadId, Height)>,
     /// The start of the last round that overlapped another.
     pub overlapped_at: Moment,
-    /// The total size of this view's blocks after each of the recent ones, newest first.
+    /// The total size of this view's blocks after each of the recent ones, newest first. A peer that is `n` blocks
+    /// behind thus lacks `totals[0] - totals[n]` bytes.
     pub totals: VecDeque<u64>,
     /// The leadership transfer in progress. It blocks new proposals.
     pub hand_over: Option<HandOver>,
@@ -77,7 +79,8 @@ impl LeaderState {
     /// Returns the height that `member` has acknowledged, and whether it responded in the last `recent` microseconds.
     pub fn acknowledged(&self, member: Slot, now: Moment, recent: u64) -> Option<(Height, bool)> {
         let progress = self.progress.get(&member)?;
-        Some((progress.acknowledged, progress.contact.is_some_and(|contact| now.since(contact) < recent)))
+        let is_recent = progress.contact.is_some_and(|contact| now.since(contact) < recent);
+        Some((progress.acknowledged, is_recent))
     }
 }
 
@@ -90,15 +93,13 @@ impl Replica {
         self.catch_up = None;
         let start = self.chain.head();
         let lead = self.persist(Record::HardState(HardState::Lead(self.view)), out);
+        // The certificate counts as contact, so the leader has a full election timeout to reach a quorum.
+        let in_contact = Progress { contact: Some(now), ..Progress::default() };
+        let progress = self.peers().into_iter().map(|slot| (slot, in_contact)).collect();
         self.role = Role::Leader(LeaderState {
             since: now,
             start: start.height,
-            progress: self
-                .peers()
-                .into_iter()
-                // The certificate counts as contact, so the leader has a full election timeout to reach a quorum.
-                .map(|slot| (slot, Progress { contact: Some(now), ..Progress::default() }))
-                .collect(),
+            progress,
             heartbeat_at: now.plus(self.options.heartbeat),
             round: 0,
             commit_samples: (now, [start.height; 2]),
@@ -110,6 +111,7 @@ impl Replica {
             hand_over: None,
             last_slow_commit: None,
         });
+
         let no_op = self.next_block(encode_body(&[]), self.chain.log_time(), None);
         self.append(now, no_op.clone(), out);
         for to in self.peers() {
@@ -174,18 +176,22 @@ impl Replica {
         let block = self.next_block(body, time, change);
         self.append(now, block.clone(), out);
         let head = block.height();
+
         let Role::Leader(leader) = &mut self.role else { unreachable!("only a leader extends its chain") };
         let total = leader.totals[0] + block.body().len() as u64;
         leader.totals.truncate((PUSH_WINDOWS * self.timing.window) as usize);
         leader.totals.push_front(total);
+
         let Role::Leader(leader) = &self.role else { unreachable!("the role has not changed") };
         for (to, progress) in &leader.progress {
             // Pushing to a peer that is far behind or down would only fill its queue. It fetches the blocks later.
             let behind = head.above(progress.acknowledged.max(leader.start));
-            let fits = || {
-                leader.totals.get(behind as usize).is_some_and(|acknowledged| total - acknowledged <= PUSH_BYTES_MAX)
+            // Beyond the configured windows, a peer gets the block only if the blocks that it lacks are small enough.
+            let lacks_few_bytes = || match leader.totals.get(behind as usize) {
+                Some(acknowledged_total) => total - acknowledged_total <= PUSH_BYTES_MAX,
+                None => false,
             };
-            if behind <= PUSH_WINDOWS * self.options.window || fits() {
+            if behind <= PUSH_WINDOWS * self.options.window || lacks_few_bytes() {
                 let message = Message::Propose { view: self.view, block: block.clone(), committed: self.committed };
                 self.send(out, *to, message);
             }
@@ -203,7 +209,8 @@ impl Replica {
             return wall.max(parent);
         }
         let gain_ms = (now.since(self.head_since) / 1_000).saturating_add(self.options.slew_ms);
-        wall.clamp(parent, LogTime::from_millis(parent.as_millis().saturating_add(gain_ms)))
+        let latest = LogTime::from_millis(parent.as_millis().saturating_add(gain_ms));
+        wall.clamp(parent, latest)
     }
 
     /// Builds the block that follows the head.
@@ -231,7 +238,8 @@ impl Replica {
         hash: Digest,
         out: &mut Effects,
     ) -> Result<(), Reject> {
-        let (current, committed) = (self.view, self.committed.height);
+        let current = self.view;
+        let committed_before = self.committed.height;
         let Role::Leader(leader) = &mut self.role else {
             return Err(Reject::WrongLeader { view, from: self.me });
         };
@@ -241,6 +249,7 @@ impl Replica {
         // The sender may have joined through a change that this leader does not have.
         let Some(progress) = leader.progress.get_mut(&from) else { return Err(Reject::UnknownSlot { slot: from }) };
         progress.contact = Some(now);
+
         // The follower's head may be a leftover from an earlier view. That says nothing about this leader's blocks.
         let on_chain = self.chain.holds_hash(height, hash);
         inject!(planted!("foreign-chain-counted"), on_chain = true);
@@ -249,7 +258,7 @@ impl Replica {
         }
         progress.acknowledged = progress.acknowledged.max(height);
         self.count_acknowledgements(out);
-        self.record_commit_delay(now, committed);
+        self.record_commit_delay(now, committed_before);
         self.drive_hand_over(now, out);
         Ok(())
     }
@@ -266,6 +275,7 @@ impl Replica {
         if reached <= self.committed.height {
             return;
         }
+
         let block = self.chain.at(reached).expect("acknowledged blocks are on the chain");
         // A block of an earlier view can be replaced even though a quorum has it. It is committed only together with a
         // block of this view (Raft §5.4.2).
@@ -276,6 +286,7 @@ impl Replica {
             self.committed = block;
             out.committed = Some(block);
             if commits_no_op {
+                // Reads may have been waiting for the no-op.
                 self.start_read_round(out);
             }
         }
@@ -308,18 +319,21 @@ impl Replica {
 
     /// Starts a new heartbeat round and sends a heartbeat to every peer.
     pub(crate) fn heartbeat(&mut self, out: &mut Effects) {
-        let (head, committed, view) = (self.chain.head(), self.committed, self.view);
+        let head = self.chain.head();
+        let committed = self.committed;
+        let view = self.view;
         let Role::Leader(leader) = &mut self.role else { return };
         leader.round += 1;
         let round = leader.round;
-        let messages: alloc::vec::Vec<_> = leader
-            .progress
-            .iter()
-            .map(|(to, progress)| {
-                let acknowledged = progress.acknowledged;
-                (*to, Message::Heartbeat { view, round, head, committed, acknowledged })
-            })
-            .collect();
+
+        let heartbeat = |progress: &Progress| Message::Heartbeat {
+            view,
+            round,
+            head,
+            committed,
+            acknowledged: progress.acknowledged,
+        };
+        let messages: Vec<_> = leader.progress.iter().map(|(to, progress)| (*to, heartbeat(progress))).collect();
         for (to, message) in messages {
             self.send(out, to, message);
         }
@@ -328,6 +342,7 @@ impl Replica {
     pub(crate) fn tick_leader(&mut self, now: Moment, out: &mut Effects) {
         self.settle_membership(now, out);
         self.tick_reads(now, out);
+
         let Role::Leader(leader) = &mut self.role else { return };
         if now >= leader.heartbeat_at {
             leader.heartbeat_at = now.plus(self.options.heartbeat);
@@ -338,18 +353,23 @@ impl Replica {
             self.heartbeat(out);
             self.recount(out);
         }
+
         self.drive_hand_over(now, out);
         let Role::Leader(leader) = &mut self.role else { return };
         if leader.hand_over.is_some_and(|hand_over| now >= hand_over.deadline(&self.timing)) {
             leader.hand_over = None;
         }
+
         if now >= self.check_quorum_deadline() {
             // Step down, so that followers that still hear this leader are free to elect another one.
             let next = View::new(self.next_round(), self.config().successor(self.me));
             self.vote_for(now, next, out);
         } else if now >= self.slow_disk_deadline() {
-            self.hand_over_now(now, self.best_target(now, self.first_unsynced()), out);
+            // The successor must have synced a block that this replica has not.
+            let target = self.best_target(now, self.first_unsynced());
+            self.hand_over_now(now, target, out);
         } else if now >= self.readmission_deadline() {
+            // The new view is above the member's vote, so the member can take part again.
             let next = View::new(self.next_round(), self.me);
             self.vote_for(now, next, out);
         }

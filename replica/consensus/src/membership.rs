@@ -110,8 +110,8 @@ impl Replica {
     /// Returns the highest block known to be committed, from the commit pointer or from a proof in the chain. Replies
     /// to peers report this block, because a removed member may be the only one whose chain proves the removal.
     pub(crate) fn known_committed(&self) -> BlockRef {
-        let proved = self.chain.proved(self.chain.head().height);
-        let proved = self.chain.at(proved).filter(|block| block.height > self.committed.height);
+        let proved_height = self.chain.proved(self.chain.head().height);
+        let proved = self.chain.at(proved_height).filter(|block| block.height > self.committed.height);
         proved.unwrap_or(self.committed)
     }
 
@@ -177,6 +177,7 @@ impl Replica {
         let (_, oldest) = active_configs.next().expect("a chain always has a configuration");
         let mut reached = oldest.reached_by_quorum(&acknowledged);
         for (change, configuration) in active_configs {
+            // This configuration cannot hold back the blocks up to its own change.
             reached = reached.min(configuration.reached_by_quorum(&acknowledged).max(change));
         }
         reached
@@ -218,9 +219,13 @@ impl Replica {
         block: &Block,
     ) -> Option<Option<Configuration>> {
         let header = block.header();
-        let empty = header.change.is_none() || *block.body() == encode_body(&[]);
-        let is_valid = header.service == self.service && empty && admits(configuration, header);
-        is_valid.then(|| header.change.and_then(|change| configuration.apply(&change).ok()))
+        let body_is_allowed = header.change.is_none() || *block.body() == encode_body(&[]);
+        let is_valid = header.service == self.service && body_is_allowed && admits(configuration, header);
+        if !is_valid {
+            return None;
+        }
+        let changed = header.change.and_then(|change| configuration.apply(&change).ok());
+        Some(changed)
     }
 
     /// Returns the height of the uncommitted change, if there is one. The leader proposes nothing above it.
@@ -239,7 +244,9 @@ impl Replica {
         suspects: &BTreeSet<Slot>,
         out: &mut Effects,
     ) -> Result<(), Reject> {
-        if let (Role::Leader(_), Some(height)) = (&self.role, self.change_in_flight()) {
+        if matches!(self.role, Role::Leader(_))
+            && let Some(height) = self.change_in_flight()
+        {
             return Err(Reject::Change(ChangeRefusal::InFlight { height }));
         }
         // The change must wait for the no-op. Otherwise it could compete with an uncommitted change of an earlier
@@ -250,7 +257,8 @@ impl Replica {
             return Err(Reject::NotReady);
         }
         self.check_change(now, &change, expected, suspects).map_err(Reject::Change)?;
-        out.proposed = Some(self.extend(now, encode_body(&[]), self.chain.log_time(), Some(change), out));
+        let block = self.extend(now, encode_body(&[]), self.chain.log_time(), Some(change), out);
+        out.proposed = Some(block);
         Ok(())
     }
 
@@ -310,10 +318,11 @@ impl Replica {
         if !self.no_op_committed() || self.change_in_flight().is_some() {
             return;
         }
+
         // The target must have acknowledged a block in this view, because a dead target would leave the service without
         // a leader. It must also be nearly caught up, or it would pass leadership back.
-        let least =
-            Height::new(self.chain.head().height.get().saturating_sub(self.options.lead_lag)).max(Height::ZERO.next());
+        let nearly_caught_up = Height::new(self.chain.head().height.get().saturating_sub(self.options.lead_lag));
+        let least = nearly_caught_up.max(Height::ZERO.next());
         let target = self.best_target(now, least);
         // A fenced leader without a target keeps leading, since a view change would only elect it again. A target that
         // was fenced when it last voted is tried only after a while, when it may have recovered.
@@ -327,6 +336,7 @@ impl Replica {
             self.hand_over_now(now, target, out);
             return;
         }
+
         let proved = self.chain.proves(self.chain.newest_since(), self.chain.head().height);
         if !proved && self.can_propose() {
             let _ = self.extend(now, encode_body(&[]), self.chain.log_time(), None, out);
@@ -335,8 +345,9 @@ impl Replica {
 
     /// Updates the per-peer state after a step that added a member or settled a removal.
     pub(crate) fn update_peers(&mut self) {
-        let settled = self.chain.configuration_above(self.chain.proved(self.committed.height)).epoch();
-        let epochs = (settled, self.config().epoch());
+        let settled_height = self.chain.proved(self.committed.height);
+        let settled_epoch = self.chain.configuration_above(settled_height).epoch();
+        let epochs = (settled_epoch, self.config().epoch());
         if self.peer_epochs == epochs {
             return;
         }

@@ -95,8 +95,8 @@ impl Replica {
         if ahead && !self.other_voters().contains(&from) {
             // The requester became a voter through changes that this replica has missed, so this replica's pre-votes do
             // not reach it. Send it one: only its reply reveals the missing blocks.
-            if let Some(view) = self.pre_vote().map(|pre_vote| pre_vote.view) {
-                self.send(out, from, Message::PreCheck { view });
+            if let Some(pre_vote) = self.pre_vote() {
+                self.send(out, from, Message::PreCheck { view: pre_vote.view });
             }
         }
         Ok(())
@@ -158,7 +158,7 @@ impl Replica {
             .map(|(slot, grant)| (true, *slot, grant.head))
             .chain(voted.map(|(slot, (_, rank))| (false, *slot, *rank)))
             .filter(|(_, _, head)| head.rank() > own)
-            .max_by_key(|(alive, _, head)| (*alive, head.rank()));
+            .max_by_key(|(has_replied, _, head)| (*has_replied, head.rank()));
         if let Some((_, slot, head)) = best {
             self.fetch_higher_chain(now, slot, head, out);
         }
@@ -176,16 +176,20 @@ impl Replica {
         if !self.sends_pre_votes() {
             return;
         }
-        let (before, idle) = (self.view, self.catch_up.is_none());
+
+        let view_before = self.view;
+        let was_fetching = self.catch_up.is_some();
         self.fetch_best_known_chain(now, out);
-        let started_fetch = self.view != before || (idle && self.catch_up.is_some());
+        let started_fetch = self.view != view_before || (!was_fetching && self.catch_up.is_some());
         if let Role::Candidate(candidate) = &mut self.role
             && started_fetch
         {
             // Postpone the pre-vote. It would lead to another view change, which cancels the catch-up.
-            (candidate.since, candidate.pre_vote) = (candidate.since.max(now), None);
+            candidate.since = candidate.since.max(now);
+            candidate.pre_vote = None;
             return;
         }
+
         let view = View::new(self.next_round(), self.me);
         inject!(planted!("no-pre-check"), return planted::skip_pre_vote(self, now, view, out));
         let pre_vote = PreVote {

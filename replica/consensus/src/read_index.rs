@@ -34,15 +34,17 @@ impl Replica {
 
     /// Returns the time at which the waiting reads start a round beside those in progress, if the quorum is distant.
     pub(crate) fn overlap_deadline(&self, leader: &LeaderState) -> Moment {
-        let pause =
-            self.timing.read_pause.filter(|_| !leader.reads_waiting.is_empty() && !leader.reads_in_round.is_empty());
-        pause.map_or(Moment::NEVER, |pause| leader.overlapped_at.plus(pause))
+        let Some(pause) = self.timing.read_pause else { return Moment::NEVER };
+        if leader.reads_waiting.is_empty() || leader.reads_in_round.is_empty() {
+            return Moment::NEVER;
+        }
+        leader.overlapped_at.plus(pause)
     }
 
     pub(crate) fn tick_reads(&mut self, now: Moment, out: &mut Effects) {
-        if matches!(&self.role, Role::Leader(leader) if now >= self.overlap_deadline(leader))
-            && let Role::Leader(leader) = &mut self.role
-        {
+        let Role::Leader(leader) = &self.role else { return };
+        let is_due = now >= self.overlap_deadline(leader);
+        if is_due && let Role::Leader(leader) = &mut self.role {
             leader.overlapped_at = now;
             self.begin_round(true, out);
         }
@@ -75,8 +77,7 @@ impl Replica {
         });
         inject!(planted!("read-unconfirmed"), confirmed = u64::MAX);
         let Role::Leader(leader) = &mut self.role else { return };
-        while leader.reads_in_round.front().is_some_and(|(round, _, _)| *round <= confirmed) {
-            let (_, id, height) = leader.reads_in_round.pop_front().expect("the queue is not empty");
+        while let Some((_, id, height)) = leader.reads_in_round.pop_front_if(|(round, _, _)| *round <= confirmed) {
             out.reads.push((id, ReadOutcome::At(height)));
         }
         self.start_read_round(out);
@@ -86,6 +87,7 @@ impl Replica {
     pub(crate) fn fail_reads(&mut self, out: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
         let in_round = leader.reads_in_round.drain(..).map(|(_, id, _)| id);
-        out.reads.extend(in_round.chain(leader.reads_waiting.drain(..)).map(|id| (id, ReadOutcome::NotLeader)));
+        let pending = in_round.chain(leader.reads_waiting.drain(..));
+        out.reads.extend(pending.map(|id| (id, ReadOutcome::NotLeader)));
     }
 }

@@ -52,12 +52,9 @@ impl Recovered {
     /// whose parents were replaced and then compacted.
     pub fn block(&mut self, header: &BlockHeader, hash: Digest) -> bool {
         self.last = Some(BlockRef { view: header.view, height: header.height, hash });
-        let fits = header.height > self.chain.base().height
-            && self
-                .chain
-                .at(header.height.prev())
-                .is_some_and(|below| below.hash == header.parent && below.view <= header.view)
-            && self.chain.admits(header);
+        let parent = self.chain.at(header.height.prev());
+        let extends_parent = parent.is_some_and(|parent| parent.hash == header.parent && parent.view <= header.view);
+        let fits = header.height > self.chain.base().height && extends_parent && self.chain.admits(header);
         if fits {
             self.chain.put(header, hash);
         }

@@ -173,9 +173,11 @@ impl Replica {
     pub fn start(service: ServiceId, me: Slot, options: Options, recovered: Recovered, now: Moment) -> Self {
         let head = recovered.chain.head();
         let recovery_target = recovered.recovery_target();
+        // The replica starts in the highest view that its durable state mentions.
         let persisted = [recovered.timeout, recovered.lead, recovery_target.map(|(view, _)| view)];
         let view = persisted.into_iter().flatten().fold(head.view, View::max);
         let vote = recovered.timeout.map(|view| (view, RecordSeq::ZERO));
+
         // A replica never resumes leading a view after a restart, because it may have sent blocks that it had not
         // synced (counterexample "restarted-leader"). It starts as a follower and votes for another view in its first
         // step.
@@ -187,6 +189,7 @@ impl Replica {
         } else {
             Role::Follower(FollowerState::new(now))
         };
+
         let base = recovered.chain.base();
         let epoch = recovered.chain.configuration_above(base.height).epoch();
         let Options { election, window, .. } = options;
@@ -228,12 +231,14 @@ impl Replica {
     /// must never decrease.
     pub fn step(&mut self, now: Moment, input: Input) -> Effects {
         let mut out = Effects::default();
-        let (previous_view, previous_commit) = (self.view, self.committed);
+        let previous_view = self.view;
+        let previous_commit = self.committed;
         let result = match input {
             Input::Tick => Ok(()),
             Input::Receive { from, epoch, message } => self.receive(now, from, epoch, message, &mut out),
             Input::Propose { body, wall, is_confirmed } => {
-                self.propose(now, body, self.next_log_time(now, wall, is_confirmed), &mut out)
+                let log_time = self.next_log_time(now, wall, is_confirmed);
+                self.propose(now, body, log_time, &mut out)
             }
             Input::Change { change, expected, suspects } => self.change(now, change, expected, &suspects, &mut out),
             Input::Durable(seq) => {
@@ -297,8 +302,13 @@ impl Replica {
             Input::HandOver { target } => self.start_hand_over(now, target),
         };
         out.rejected = result.err();
+
         // Log recovery ends when the head ranks at least as high as the blocks that were lost.
-        self.recovery_target = self.recovery_target.filter(|target| self.chain.head().rank() < *target);
+        if let Some(target) = self.recovery_target
+            && self.chain.head().rank() >= target
+        {
+            self.recovery_target = None;
+        }
         self.tick(now, &mut out);
         self.update_peers();
         self.check_invariants(previous_view, previous_commit);
@@ -307,7 +317,9 @@ impl Replica {
 
     /// Checks the state after a step, in constant time, given the view and the commit pointer before the step.
     fn check_invariants(&self, previous_view: View, previous_commit: BlockRef) {
-        let (view, head, committed) = (self.view, self.chain.head(), self.committed);
+        let view = self.view;
+        let head = self.chain.head();
+        let committed = self.committed;
         assert!(view >= head.view, "view {view} is below the view of head {head}");
         invariant!(view >= previous_view, "view decreased from {previous_view} to {view}");
 
@@ -339,7 +351,8 @@ impl Replica {
         out: &mut Effects,
     ) -> Result<(), Reject> {
         let ahead = self.check_sender(from, epoch)?;
-        if message.highest_round().is_some_and(|round| round > self.view.round.saturating_add(ROUNDS_AHEAD)) {
+        let round_max = self.view.round.saturating_add(ROUNDS_AHEAD);
+        if message.highest_round().is_some_and(|round| round > round_max) {
             return Err(Reject::FarView { current: self.view });
         }
         match message {
@@ -361,7 +374,11 @@ impl Replica {
             }
             Message::HandOver { view, next } => self.on_hand_over(now, from, view, next, out),
             Message::Timeout { view, rank, faults: _, fenced } => {
-                let _ = if fenced { self.fenced_peers.insert(from) } else { self.fenced_peers.remove(&from) };
+                if fenced {
+                    self.fenced_peers.insert(from);
+                } else {
+                    self.fenced_peers.remove(&from);
+                }
                 self.on_timeout(now, from, ahead, view, rank, out)
             }
             Message::Fetch { after, anchor, tip } => {
@@ -383,12 +400,15 @@ impl Replica {
 
     /// Returns the time by which the host must step the replica again, with [`Input::Tick`] if nothing else happens.
     pub fn deadline(&self) -> Moment {
-        let role = match &self.role {
+        let role_deadline = match &self.role {
             Role::Follower(follower) => self.follower_deadline(follower),
             Role::Candidate(candidate) => self.candidate_deadline(candidate),
             Role::Leader(leader) => self.leader_deadline(leader),
         };
-        self.catch_up.as_ref().map_or(role, |catch_up| role.min(catch_up.deadline(&self.timing)))
+        match &self.catch_up {
+            Some(catch_up) => role_deadline.min(catch_up.deadline(&self.timing)),
+            None => role_deadline,
+        }
     }
 
     /// Queues a record for the write-ahead log and returns its position.
@@ -411,9 +431,12 @@ impl Replica {
         }
         assert!(height > self.committed.height, "block {block} would replace committed {}", self.committed);
         self.chain.put(block.header(), block.hash());
+
         // Truncated blocks that are already queued still reach the disk. The new block's record follows and replaces
         // them.
-        while self.unsynced.pop_back_if(|(_, queued, _)| queued.height >= height).is_some() {}
+        while self.unsynced.back().is_some_and(|(_, queued, _)| queued.height >= height) {
+            self.unsynced.pop_back();
+        }
         let reference = block.reference();
         let seq = self.persist(Record::Block(block), out);
         self.unsynced.push_back((seq, reference, now));
@@ -428,7 +451,10 @@ impl Replica {
 
     /// Returns the highest height of the chain that is durable on this replica.
     pub fn durable_height(&self) -> Height {
-        self.unsynced.front().map_or(self.chain.head().height, |(_, block, _)| block.height.prev())
+        match self.unsynced.front() {
+            Some((_, first_unsynced, _)) => first_unsynced.height.prev(),
+            None => self.chain.head().height,
+        }
     }
 
     fn on_durable(&mut self, now: Moment, seq: RecordSeq, out: &mut Effects) {
@@ -440,6 +466,7 @@ impl Replica {
             // by twice the time that the write took. Otherwise every view could time out before its leader has synced.
             candidate.since = now.plus(2 * now.since(candidate.since));
         }
+
         self.durable = self.durable.max(seq);
         let disk_was_behind = self.is_disk_behind();
         while self.unsynced.front().is_some_and(|(queued, _, _)| *queued <= seq) {
@@ -448,6 +475,7 @@ impl Replica {
         if disk_was_behind && !self.is_disk_behind() {
             self.resume_catch_up(now, out);
         }
+
         // The write may complete a quorum of acknowledgements (on a leader) or of votes (on a candidate).
         self.count_acknowledgements(out);
         self.try_to_lead(now, out);

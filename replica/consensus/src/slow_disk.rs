@@ -26,7 +26,8 @@ impl Replica {
     pub fn disk_hangs_for(&self, now: Moment) -> Option<u64> {
         let (_, block, since) = self.unsynced.front()?;
         let factor = if block.height <= self.committed.height { 1 } else { HUNG };
-        Some(now.since(*since)).filter(|waited| *waited > factor * self.options.slow_disk)
+        let waited = now.since(*since);
+        if waited > factor * self.options.slow_disk { Some(waited) } else { None }
     }
 
     /// Returns the lowest height that is not durable on this replica.
@@ -56,13 +57,16 @@ impl Replica {
         let (Role::Leader(leader), Some((_, first, since))) = (&self.role, self.unsynced.front()) else {
             return Moment::NEVER;
         };
+        // A transfer helps only if another voter has synced the block for which the leader still waits.
         let voters = leader.progress.iter().filter(|(slot, _)| self.config().voter(**slot).is_some());
         if voters.map(|(_, progress)| progress.acknowledged).all(|acknowledged| acknowledged < first.height) {
             return Moment::NEVER;
         }
+
         let hung = since.plus(HUNG * self.options.slow_disk);
         // The wait starts again after a slow commit, because the leader's disk may be about to recover too.
-        let overdue = leader.last_slow_commit.map_or(*since, |at| at.max(*since)).plus(self.options.slow_disk);
+        let waiting_since = leader.last_slow_commit.map_or(*since, |at| at.max(*since));
+        let overdue = waiting_since.plus(self.options.slow_disk);
         let pending = self.unsynced_above(self.committed.height);
         // If a block stays uncommitted, the others have stalled too, or the leader cannot reach enough of them.
         let has_stalled = pending.is_some_and(|(_, at)| at.plus(self.options.slow_disk / PROMPT) < overdue);

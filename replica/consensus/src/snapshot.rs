@@ -38,12 +38,15 @@ impl Replica {
         } else if self.installing.is_none() && !self.tries_leader_first(now, from, snapshot) {
             // Spare the leader if a follower has offered the same snapshot.
             let offered = self.catch_up.as_mut().and_then(|catch_up| catch_up.offered.take());
-            let from = offered.filter(|(_, same)| *same == snapshot).map_or(from, |(peer, _)| peer);
+            let source = match offered {
+                Some((follower, earlier_offer)) if earlier_offer == snapshot => follower,
+                _ => from,
+            };
             if let Some(catch_up) = &mut self.catch_up {
-                catch_up.peer = from;
+                catch_up.peer = source;
             }
             self.installing = Some(snapshot);
-            out.install = Some((from, snapshot));
+            out.install = Some((source, snapshot));
         }
     }
 
@@ -75,6 +78,7 @@ impl Replica {
         self.installing = None;
         // Only snapshots that a quorum agrees on are offered. Offer this one too, for peers that know no other source.
         self.offer = self.offer.max(Some(snapshot));
+
         let block = snapshot.block;
         if self.chain.holds(block) {
             // Keep the blocks above the snapshot. They may have been acknowledged
@@ -97,6 +101,7 @@ impl Replica {
                 self.become_follower(now, out);
             }
         }
+
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.requested = None;
             catch_up.retry_at = now;

@@ -3,6 +3,14 @@
 //! Blocks that extend the head are appended at once. Blocks that branch off below the head are staged in memory until
 //! they outrank the head, and only then replace the diverged suffix. Truncating earlier would lower the rank that this
 //! replica reports in its votes.
+//!
+//! In this example, a block is written as height@view, and both chains contain block 5:
+//!
+//! ```text
+//! local chain     reply           outcome
+//! 5@1.1 6@3.1     6@2.2 7@2.2     Both are staged, because 7@2.2 ranks below the head.
+//! 5@1.1 6@3.1     8@4.2           8@4.2 outranks the head, so the three blocks replace 6@3.1.
+//! ```
 
 use alloc::vec::Vec;
 
@@ -31,26 +39,35 @@ impl Replica {
         self.drop_orphaned_branch();
         let catch_up = self.catch_up.as_ref().expect("checked by the caller");
         let staged = &catch_up.staged;
+
+        // Skip the blocks that this replica already has.
         let is_known = |block: &Block| {
             self.chain.holds(block.reference()) || staged.iter().any(|known| known.hash() == block.hash())
         };
-        // Skip the blocks that this replica already has.
-        let new = blocks.split_off(blocks.iter().position(|block| !is_known(block)).unwrap_or(blocks.len()));
+        let known_count = blocks.iter().take_while(|block| is_known(block)).count();
+        let new = blocks.split_off(known_count);
         let Some(first) = new.first() else {
             let common = blocks.last().expect("the reply is not empty").reference();
             return self.skip_known_blocks(now, from, common, awaited);
         };
+
         // Find the block of the local chain from which the new blocks branch off.
-        let (height, parent) = (first.height(), first.header().parent);
+        let height = first.height();
+        let parent = first.header().parent;
         let extends_staged = staged.last().is_some_and(|last| last.height() == height.prev() && last.hash() == parent);
         let anchor = match extends_staged {
             true => catch_up.base,
             false => self.chain.at(height.prev()).filter(|own| own.hash == parent),
         };
-        let valid = anchor.map_or(Vec::new(), |anchor| self.valid_prefix(anchor, extends_staged, new));
-        // Committed blocks are never replaced.
-        let below = anchor.is_some_and(|anchor| anchor.height < self.committed.height);
-        let Some((anchor, last)) = anchor.zip(valid.last().map(Block::reference)).filter(|_| !below) else {
+        let valid = match anchor {
+            Some(anchor) => self.valid_prefix(anchor, extends_staged, new),
+            None => Vec::new(),
+        };
+
+        // The reply is usable if it has a valid block above an anchor. Committed blocks are never replaced.
+        let replaces_committed = anchor.is_some_and(|anchor| anchor.height < self.committed.height);
+        let last_usable = if replaces_committed { None } else { valid.last().map(Block::reference) };
+        let (Some(anchor), Some(last)) = (anchor, last_usable) else {
             if !awaited {
                 return Err(Reject::Unexpected);
             }
@@ -58,12 +75,13 @@ impl Replica {
             // chain.
             self.restart_fetch(now);
             let committed = self.committed.height;
-            return Err(if below {
-                Reject::BelowCommitted { height, committed }
-            } else {
-                Reject::InvalidBlock { height }
-            });
+            if replaces_committed {
+                return Err(Reject::BelowCommitted { height, committed });
+            }
+            return Err(Reject::InvalidBlock { height });
         };
+
+        // Stage the blocks, and ask the same peer for more.
         let head = self.chain.head();
         let catch_up = self.catch_up.as_mut().expect("checked by the caller");
         catch_up.switch_to(from, now);
@@ -74,6 +92,7 @@ impl Replica {
         }
         catch_up.staged.extend(valid);
         catch_up.base = Some(anchor);
+
         // Blocks from a late reply are appended as well, even if they lead to an abandoned tip. On a slow link every
         // reply may be late.
         if anchor == head || last.rank() > head.rank() {
@@ -93,22 +112,29 @@ impl Replica {
     /// Returns the longest prefix of `blocks` that validly extends `anchor`, or the staged branch if `from_staged` is
     /// set.
     fn valid_prefix(&self, anchor: BlockRef, from_staged: bool, blocks: Vec<Block>) -> Vec<Block> {
-        let staged = self.catch_up.as_ref().filter(|_| from_staged).map_or(&[][..], |catch_up| &catch_up.staged);
+        let staged: &[Block] = match &self.catch_up {
+            Some(catch_up) if from_staged => &catch_up.staged,
+            _ => &[],
+        };
         let mut configuration = self.chain.configuration_above(anchor.height).clone();
         for change in staged.iter().filter_map(|block| block.header().change) {
             configuration = configuration.apply(&change).expect("checked when it was staged");
         }
+
         let mut last = staged.last().map_or(anchor, Block::reference);
         let mut valid = Vec::new();
         for block in blocks {
-            let chains = block.header().parent == last.hash
+            let continues_chain = block.header().parent == last.hash
                 && block.height() == last.height.next()
                 && block.view() >= last.view
                 // A fetched block must not move this replica into a new view. Only a leader or a quorum does that.
                 && block.view() <= self.view;
-            match self.configuration_after(&configuration, &block) {
-                Some(next) if chains => configuration = next.unwrap_or(configuration),
-                Some(_) | None => break,
+            let Some(changed) = self.configuration_after(&configuration, &block) else { break };
+            if !continues_chain {
+                break;
+            }
+            if let Some(next) = changed {
+                configuration = next;
             }
             last = block.reference();
             valid.push(block);
@@ -119,18 +145,20 @@ impl Replica {
     /// Handles a reply whose blocks, up to `common`, are all known. The search for an anchor stepped back too far, or
     /// the blocks arrived from elsewhere. The next request starts above `common`.
     fn skip_known_blocks(&mut self, now: Moment, from: Slot, common: BlockRef, awaited: bool) -> Result<(), Reject> {
-        let (holds, head) = (self.chain.holds(common), self.chain.head());
+        let holds = self.chain.holds(common);
+        let head = self.chain.head();
         let catch_up = self.catch_up.as_mut().expect("checked by the caller");
         if awaited && common == head && head.height >= catch_up.tip.height {
             // This peer's chain includes the local head, so it does not lead to the tip.
             self.restart_fetch(now);
             return Ok(());
         }
-        let is_higher = holds && catch_up.base.is_some_and(|base| base.height < common.height);
-        if !awaited && !is_higher {
+        let raises_anchor = holds && catch_up.base.is_some_and(|base| base.height < common.height);
+        if !awaited && !raises_anchor {
             return Err(Reject::Unexpected);
         }
-        if is_higher && catch_up.staged.is_empty() {
+        if raises_anchor && catch_up.staged.is_empty() {
+            // Without a base, the next request starts from the head.
             catch_up.base = Some(common).filter(|common| *common != head);
         }
         catch_up.switch_to(from, now);

@@ -47,7 +47,8 @@ impl Replica {
             return Err(Reject::NotReady);
         }
         // An admin's choice stands, unless it would stop the service.
-        if is_chosen && self.timing.handicap(target) >= SEVERE_HANDICAP.max(self.timing.handicap(self.me)) {
+        let handicap_limit = SEVERE_HANDICAP.max(self.timing.handicap(self.me));
+        if is_chosen && self.timing.handicap(target) >= handicap_limit {
             return Err(Reject::NotReady);
         }
         let until = now.plus(self.timing.election);
@@ -63,15 +64,15 @@ impl Replica {
         let Role::Leader(leader) = &self.role else { return self.me };
         let recent =
             |progress: &Progress| progress.contact.is_some_and(|contact| now.since(contact) < self.timing.election);
-        leader
+        let eligible = leader
             .progress
             .iter()
-            .filter(|(slot, progress)| self.config().voter(**slot).is_some() && progress.acknowledged >= least)
-            .max_by_key(|(slot, progress)| {
-                let handicap = self.timing.handicap(**slot);
-                (recent(progress), !self.fenced_peers.contains(slot), Reverse(handicap), progress.acknowledged)
-            })
-            .map_or(self.me, |(slot, _)| *slot)
+            .filter(|(slot, progress)| self.config().voter(**slot).is_some() && progress.acknowledged >= least);
+        let best = eligible.max_by_key(|(slot, progress)| {
+            let handicap = self.timing.handicap(**slot);
+            (recent(progress), !self.fenced_peers.contains(slot), Reverse(handicap), progress.acknowledged)
+        });
+        best.map_or(self.me, |(slot, _)| *slot)
     }
 
     /// Returns true if this replica has led for long enough to try a successor that was fenced when the view started.

@@ -53,8 +53,21 @@ pub(crate) struct CandidateState {
 impl CandidateState {
     /// Starts the election timeout now. The vote is sent at the next tick.
     pub fn since(now: Moment) -> Self {
-        let (sent_after, nominations) = (RecordSeq::ZERO, BTreeMap::new());
-        CandidateState { since: now, retry_at: now, sent_after, pre_vote: None, nominations }
+        CandidateState {
+            since: now,
+            retry_at: now,
+            sent_after: RecordSeq::ZERO,
+            pre_vote: None,
+            nominations: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the time at which the candidate starts or repeats the pre-vote for the next view.
+    fn pre_vote_at(&self, election_timeout: u64) -> Moment {
+        match &self.pre_vote {
+            Some(pre_vote) => pre_vote.retry_at,
+            None => self.since.plus(election_timeout),
+        }
     }
 }
 
@@ -74,6 +87,8 @@ impl Replica {
         self.view = view;
         let seq = self.persist(Record::HardState(HardState::Timeout(view)), out);
         self.vote = Some((view, seq));
+
+        // The nominations carry over from one failed view to the next, so that `try_to_vote` tries other voters.
         let mut nominations = match &mut self.role {
             Role::Candidate(candidate) => core::mem::take(&mut candidate.nominations),
             Role::Follower(_) | Role::Leader(_) => BTreeMap::new(),
@@ -114,14 +129,15 @@ impl Replica {
     /// The peer joined through membership changes that this replica has missed, so broadcasts do not reach it. It would
     /// otherwise keep proposing views that this replica can never accept.
     pub(crate) fn send_vote_to_unknown_peer(&self, to: Slot, peer_view: View, out: &mut Effects) {
-        if peer_view > self.view
-            || self.started_view() == self.view
-            || self.other_voters().contains(&to)
-            || !self.can_vote()
-        {
+        if peer_view > self.view || self.started_view() == self.view {
             return;
         }
-        if let Some((_, timeout)) = self.vote_message().filter(|(seq, _)| *seq <= self.durable) {
+        if self.other_voters().contains(&to) || !self.can_vote() {
+            return;
+        }
+        if let Some((seq, timeout)) = self.vote_message()
+            && seq <= self.durable
+        {
             self.send(out, to, timeout);
         }
     }
@@ -164,6 +180,7 @@ impl Replica {
         if !self.is_quorum(&granted) {
             return;
         }
+
         let nominations = |slot: &Slot| match &self.role {
             Role::Candidate(candidate) => candidate.nominations.get(slot).copied().unwrap_or_default(),
             Role::Follower(_) | Role::Leader(_) => 0,
@@ -172,20 +189,17 @@ impl Replica {
         // resort. An earlier nominee that failed to lead may be unable to reach a quorum. A handicap would delay the
         // clients. The best chain has the least to fetch. Ties go to a voter of the newest configuration, and then to
         // this replica.
-        let best = pre_vote
-            .grants
-            .iter()
-            .filter(|(slot, _)| self.is_counted(**slot))
-            .max_by_key(|(slot, Grant { head, fenced })| {
-                let rank = head.rank();
-                inject!(planted!("longest-chain-leads"), rank = (View::ZERO, head.height));
-                let stays = self.config().voter(**slot).is_some();
-                let handicap = self.timing.handicap(**slot);
-                (!fenced, Reverse(nominations(slot)), Reverse(handicap), rank, stays, **slot == self.me)
-            })
-            .map(|(slot, _)| *slot)
-            .expect("a quorum is not empty");
-        let view = View::new(pre_vote.view.round, best);
+        let preference = |(slot, Grant { head, fenced }): &(&Slot, &Grant)| {
+            let rank = head.rank();
+            inject!(planted!("longest-chain-leads"), rank = (View::ZERO, head.height));
+            let stays = self.config().voter(**slot).is_some();
+            let handicap = self.timing.handicap(**slot);
+            (!fenced, Reverse(nominations(slot)), Reverse(handicap), rank, stays, **slot == self.me)
+        };
+        let eligible = pre_vote.grants.iter().filter(|(slot, _)| self.is_counted(**slot));
+        let (&nominee, _) = eligible.max_by_key(preference).expect("a quorum is not empty");
+
+        let view = View::new(pre_vote.view.round, nominee);
         if view > self.view {
             self.vote_for(now, view, out);
         }
@@ -203,11 +217,13 @@ impl Replica {
     ) -> Result<(), Reject> {
         if self.can_vote() {
             // Record the vote even if its nominee is no longer a voter, because the sender must still be readmitted.
-            let known = self.peer_votes.entry(from).or_insert((view, rank));
-            if view >= known.0 {
-                *known = (view, rank);
+            let (known_view, known_head) = self.peer_votes.entry(from).or_insert((view, rank));
+            if view >= *known_view {
+                *known_view = view;
+                *known_head = rank;
             }
         }
+
         let unknown = !self.is_counted(view.leader);
         if unknown || !self.can_vote() {
             // A replica votes only for a leader that it knows as a voter. If it has missed membership changes, or is
@@ -224,6 +240,8 @@ impl Replica {
             self.try_to_lead(now, out);
             return Ok(());
         }
+
+        // The vote is for a higher view.
         let moved_on = |slot: &&Slot| self.peer_votes.get(slot).is_some_and(|(voted, _)| *voted > self.view);
         // The current view is doomed if so many voters have moved on that the rest are not a quorum.
         let lost_quorum = |config: &Configuration| config.voters().keys().filter(moved_on).count() > config.tolerated();
@@ -276,6 +294,7 @@ impl Replica {
         if self.view.leader != self.me || voted != self.view || seq > self.durable || !self.can_vote() {
             return;
         }
+
         let certificate = self.certificate();
         inject!(planted!("old-votes-counted"), certificate = planted::votes_for_any_view(self));
         // The quorum depends on the configurations on the local chain. Fetching may add a membership change, so this
@@ -284,6 +303,7 @@ impl Replica {
         if !self.is_quorum(&voters) {
             return;
         }
+
         if self.fenced
             && let Some(other) = self.substitute_leader(&certificate)
         {
@@ -291,11 +311,12 @@ impl Replica {
             self.yield_nomination(now, other, out);
             return;
         }
-        if let Some(other) = self.abler_voter() {
+        if let Some(other) = self.voter_able_to_serve() {
             // A leader that restarts or steps down nominates its successor without asking.
             self.yield_nomination(now, other, out);
             return;
         }
+
         // The chain with the highest rank contains every committed block. A longer chain of an older view may not.
         let highest = *certificate.values().max_by_key(|head| head.rank()).expect("a quorum is not empty");
         inject!(planted!("longest-chain-leads"), highest = planted::longest_chain(&certificate));
@@ -318,15 +339,19 @@ impl Replica {
         let head = self.chain.head().height;
         let is_close =
             |slot: &Slot| certificate.get(slot).is_some_and(|rank| head.above(rank.height) <= self.options.lead_lag);
-        let next = |slot: &Slot| Some(self.config().successor(*slot));
-        core::iter::successors(next(&self.me), next)
-            .take(self.config().voters().len())
-            .find(|slot| *slot != self.me && is_close(slot) && !self.fenced_peers.contains(slot))
+        let mut slot = self.me;
+        for _ in 0..self.config().voters().len() {
+            slot = self.config().successor(slot);
+            if slot != self.me && is_close(&slot) && !self.fenced_peers.contains(&slot) {
+                return Some(slot);
+            }
+        }
+        None
     }
 
     /// Returns a voter that is known to be able to serve, if this nominee is not. Each is tried only once, because it
     /// may be unable to reach a quorum.
-    fn abler_voter(&self) -> Option<Slot> {
+    fn voter_able_to_serve(&self) -> Option<Slot> {
         let Role::Candidate(candidate) = &self.role else { return None };
         if self.timing.handicap(self.me) < SEVERE_HANDICAP {
             return None;
@@ -352,21 +377,28 @@ impl Replica {
         let voters = self.config().voters();
         let own_index = voters.keys().filter(|slot| **slot < self.me).count();
         let leader_index = voters.keys().filter(|slot| **slot < self.view.leader).count();
+        // The number of voters between the leader and this replica, in a ring. The added multiple avoids an underflow.
         let place = (own_index + 2 * voters.len() - leader_index - 1) % voters.len();
+
         let timeout = follower.last_contact().plus(self.timing.election);
         // Give the other followers a moment to notice the disconnect. Until they do, they deny the pre-vote.
         let early = follower.disconnected_at.map(|at| at.plus(self.options.heartbeat / DISCONNECT_DELAY_DIVISOR));
-        early.map_or(timeout, |early| early.min(timeout)).plus(place as u64 * self.options.heartbeat)
+        let first_deadline = early.map_or(timeout, |early| early.min(timeout));
+        first_deadline.plus(place as u64 * self.options.heartbeat)
     }
 
     pub(crate) fn follower_deadline(&self, follower: &FollowerState) -> Moment {
         if self.is_restarted_leader() {
+            // It must vote for another view at once.
             return Moment::from_micros(0);
         }
         if !self.sends_pre_votes() {
             return Moment::NEVER;
         }
-        follower.pre_vote.as_ref().map_or_else(|| self.election_deadline(follower), |pre_vote| pre_vote.retry_at)
+        match &follower.pre_vote {
+            Some(pre_vote) => pre_vote.retry_at,
+            None => self.election_deadline(follower),
+        }
     }
 
     pub(crate) fn candidate_deadline(&self, candidate: &CandidateState) -> Moment {
@@ -376,8 +408,7 @@ impl Replica {
         if !self.vote_is_durable() || !self.sends_pre_votes() {
             return candidate.retry_at;
         }
-        let timeout = candidate.since.plus(self.timing.election);
-        candidate.retry_at.min(candidate.pre_vote.as_ref().map_or(timeout, |pre_vote| pre_vote.retry_at))
+        candidate.retry_at.min(candidate.pre_vote_at(self.timing.election))
     }
 
     /// Returns true if this replica restarted in a view that it was leading, or was nominated to lead. It must not
@@ -403,7 +434,9 @@ impl Replica {
 
     /// Repeats the vote, and starts a pre-vote for the next view if this one does not start in time.
     pub(crate) fn tick_candidate(&mut self, now: Moment, out: &mut Effects) {
-        let (counted, can_vote, durable) = (self.is_counted(self.me), self.can_vote(), self.durable);
+        let counted = self.is_counted(self.me);
+        let can_vote = self.can_vote();
+        let durable = self.durable;
         let Role::Candidate(candidate) = &mut self.role else { return };
         if now >= candidate.retry_at && counted {
             candidate.retry_at = now.plus(2 * self.options.heartbeat);
@@ -414,8 +447,7 @@ impl Replica {
             }
         }
         let Role::Candidate(candidate) = &self.role else { return };
-        let timeout = candidate.since.plus(self.timing.election);
-        if self.vote_is_durable() && now >= candidate.pre_vote.as_ref().map_or(timeout, |pre_vote| pre_vote.retry_at) {
+        if self.vote_is_durable() && now >= candidate.pre_vote_at(self.timing.election) {
             self.start_pre_vote(now, out);
         }
     }
