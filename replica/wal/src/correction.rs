@@ -61,6 +61,7 @@ fn correct_record(header: &BatchHeader, batch: &mut [u8], frame_at: usize) -> Op
     }
     let frame = Frame::decode(batch.get(frame_at..)?.first_chunk()?);
     let payload_len = frame.len as usize;
+    // A large length may itself be the damage, so the frame is searched in any case.
     let searched_len = if payload_len <= CORRECTED_PAYLOAD_MAX { FRAME + payload_len } else { FRAME };
     let search_end = batch.len().min(frame_at + searched_len);
     for at in frame_at..search_end {

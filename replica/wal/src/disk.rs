@@ -33,10 +33,10 @@ pub struct FileId {
 impl FileId {
     /// Returns false if the two ids cannot belong to one file.
     pub fn may_equal(self, other: FileId) -> bool {
-        match self.created.zip(other.created) {
+        match (self.created, other.created) {
             // A file system may reuse an inode number at once.
-            Some((created, other_created)) => created == other_created && self.inode == other.inode,
-            None => self.inode == other.inode,
+            (Some(created), Some(other_created)) => created == other_created && self.inode == other.inode,
+            _ => self.inode == other.inode,
         }
     }
 }
@@ -76,6 +76,8 @@ pub trait Disk: Send + Sync + 'static {
             Err(error) if is_unreadable(&error) => {}
             read => return read.map(|()| false),
         }
+
+        // Read block by block, to find the part that is unreadable.
         let mut found_bad_block = false;
         for (at, block) in (offset..).step_by(BLOCK).zip(buf.chunks_mut(BLOCK)) {
             match self.read_at(name, at, block) {
@@ -83,6 +85,7 @@ pub trait Disk: Send + Sync + 'static {
                     block.fill(UNREADABLE);
                     found_bad_block = true;
                 }
+                // The error has passed, so the block can be read after all.
                 Err(error) if is_unreadable(&error) => self.read_at(name, at, block)?,
                 read => read?,
             }
@@ -174,18 +177,20 @@ pub(crate) fn is_isolated_read_error(
     offset: u64,
     len: usize,
 ) -> io::Result<bool> {
-    let read = || match disk.read_at(name, offset, &mut vec![0; len]) {
+    let read_error = || match disk.read_at(name, offset, &mut vec![0; len]) {
         Err(error) if is_unreadable(&error) => Ok(Some(error)),
         read => read.map(|()| None),
     };
-    let Some(error) = read()? else { return Ok(false) };
+    let Some(error) = read_error()? else { return Ok(false) };
+
+    // If no other file can be read from the device either, the whole device has failed.
     let is_readable = |other: &String| {
-        let read = disk.len(other).is_ok_and(|len| len > 0) && disk.drop_cache(other).is_ok();
-        read && disk.read_at(other, 0, &mut [0]).is_ok()
+        let has_data = disk.len(other).is_ok_and(|len| len > 0);
+        has_data && disk.drop_cache(other).is_ok() && disk.read_at(other, 0, &mut [0]).is_ok()
     };
     if !disk.list()?.iter().any(|other| other != name && is_readable(other)) {
         return Err(error);
     }
     // The device may have recovered since the first read.
-    Ok(read()?.is_some())
+    Ok(read_error()?.is_some())
 }

@@ -109,7 +109,8 @@ impl FileDisk {
 
     /// Returns the number of further files that the file system can hold, if it reports a limit.
     pub fn free_inodes(&self) -> Option<u64> {
-        rustix::fs::statvfs(&self.dir).ok().filter(|system| system.f_files > 0).map(|system| system.f_favail)
+        let system = rustix::fs::statvfs(&self.dir).ok()?;
+        if system.f_files > 0 { Some(system.f_favail) } else { None }
     }
 
     /// Occupies `len` bytes of the file system until the returned file is dropped. The file has no name, so no crash
@@ -186,6 +187,7 @@ impl FileDisk {
     fn publish<'a>(&self, names: impl Iterator<Item = &'a str>, mut synced: io::Result<()>) -> io::Result<()> {
         for name in names {
             let temporary = self.temporary_path(name);
+            // After the first failure, this and all further files are removed.
             synced = synced.and_then(|()| fs::rename(&temporary, self.path(name)));
             match synced {
                 Ok(()) => self.close(name),
@@ -324,9 +326,9 @@ impl Disk for FileDisk {
             let zeros = vec![0; ZEROS];
             let mut left = len;
             while left > 0 {
-                let now = left.min(ZEROS as u64);
-                file.write_all(&zeros[..now as usize])?;
-                left -= now;
+                let piece = left.min(ZEROS as u64);
+                file.write_all(&zeros[..piece as usize])?;
+                left -= piece;
                 if (len - left).is_multiple_of(ZEROS_PER_SYNC) {
                     file.sync_data()?;
                 }
@@ -337,7 +339,10 @@ impl Disk for FileDisk {
 
     fn write_at(&self, name: &str, parts: &[(u64, &[&[u8]])]) -> io::Result<()> {
         let file = self.file(name)?;
-        parts.iter().try_for_each(|(offset, slices)| write_all_at(&file, *offset, slices))
+        for (offset, slices) in parts {
+            write_all_at(&file, *offset, slices)?;
+        }
+        Ok(())
     }
 
     fn sync(&self, name: &str) -> io::Result<()> {

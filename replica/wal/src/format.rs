@@ -48,7 +48,8 @@ pub(crate) type Digest = [u8; 32];
 pub(crate) fn segment_name(segment: u64) -> String {
     // Every read and write calls this, and `{segment:012}` is slow because it pads one character at a time.
     let digits = segment.to_string();
-    ["wal-", "000000000000".get(digits.len()..).unwrap_or_default(), &digits, ".log"].concat()
+    let padding = "000000000000".get(digits.len()..).unwrap_or_default();
+    ["wal-", padding, &digits, ".log"].concat()
 }
 
 /// Parses the file name of a segment.
@@ -193,8 +194,9 @@ impl SyncMarker {
             digest: array_at(head, 72),
             metadata: Bytes::copy_from_slice(metadata),
         };
-        let bound = array_at(head, 40) == id.service && array_at(head, 56) == id.replica;
-        (bound && head[104..] == digest.as_bytes()[..]).then_some(marker)
+        let is_of_this_log = array_at(head, 40) == id.service && array_at(head, 56) == id.replica;
+        let is_intact = head[104..] == digest.as_bytes()[..];
+        (is_of_this_log && is_intact).then_some(marker)
     }
 }
 
@@ -227,9 +229,10 @@ impl Seal {
     pub fn decode(bytes: &[u8], id: &WalId, segment: u64) -> Option<Seal> {
         let head: &[u8; SEAL] = bytes.first_chunk()?;
         let seal = Seal { segment: u64_at(head, 8), next: BatchSeq(u64_at(head, 16)), last: array_at(head, 56) };
-        let bound = array_at(head, 24) == id.service && array_at(head, 40) == id.replica && seal.segment == segment;
-        let checks = &head[..8] == SEAL_MAGIC && head[88..] == blake3::hash(&head[..88]).as_bytes()[..];
-        (bound && checks).then_some(seal)
+        let is_in_place =
+            array_at(head, 24) == id.service && array_at(head, 40) == id.replica && seal.segment == segment;
+        let is_intact = &head[..8] == SEAL_MAGIC && head[88..] == blake3::hash(&head[..88]).as_bytes()[..];
+        (is_in_place && is_intact).then_some(seal)
     }
 }
 
@@ -284,10 +287,10 @@ impl BatchHeader {
     pub fn decode(bytes: &[u8], id: &WalId, segment: u64, offset: u64) -> Option<BatchHeader> {
         let head: &[u8; BATCH] = bytes.first_chunk()?;
         let header = BatchHeader::read_unchecked(head);
-        let placed = header.id == *id && header.segment == segment && header.offset == offset;
-        let sized =
-            header.metadata_len as usize <= MAX_METADATA && header.len as usize >= BATCH + header.metadata_len as usize;
-        (&head[..8] == BATCH_MAGIC && placed && sized).then_some(header)
+        let is_in_place = header.id == *id && header.segment == segment && header.offset == offset;
+        let metadata_len = header.metadata_len as usize;
+        let has_valid_lengths = metadata_len <= MAX_METADATA && header.len as usize >= BATCH + metadata_len;
+        (&head[..8] == BATCH_MAGIC && is_in_place && has_valid_lengths).then_some(header)
     }
 }
 
@@ -395,7 +398,10 @@ pub(crate) fn follow_frames(header: &BatchHeader, bytes: &[u8], found: &mut Vec<
         found.push(RecordSpan { kind: frame.kind, start, len: frame.len });
         at = start.checked_add(frame.len as usize)?;
     }
-    (at == bytes.len()).then(|| *hasher.finalize().as_bytes())
+    if at != bytes.len() {
+        return None;
+    }
+    Some(*hasher.finalize().as_bytes())
 }
 
 /// Returns the digest in the header of a batch, which must be at least as long as that header.

@@ -36,10 +36,17 @@ pub(crate) struct Mismatch {
 impl Mismatch {
     /// Checks that the padding of a batch is all zeros.
     pub fn padding(batch: &VerifiedBatch) -> Option<Mismatch> {
-        let last = batch.bytes.len() - batch.bytes.len() % BLOCK as usize;
-        (!is_zero(&batch.padding)).then(|| Mismatch {
-            at: MetadataCorruption { segment: batch.header.segment, offset: batch.header.offset + last as u64 },
-            contents: batch.bytes[last..].to_vec(),
+        if is_zero(&batch.padding) {
+            return None;
+        }
+        // The padding shares its block with the end of the batch.
+        let last_block_at = batch.bytes.len() - batch.bytes.len() % BLOCK as usize;
+        Some(Mismatch {
+            at: MetadataCorruption {
+                segment: batch.header.segment,
+                offset: batch.header.offset + last_block_at as u64,
+            },
+            contents: batch.bytes[last_block_at..].to_vec(),
             durable_with: Some(batch.header.seq),
         })
     }
@@ -53,11 +60,13 @@ impl Mismatch {
         }
         let contents = [&marker.encode(&header.id)[..], &marker.metadata].concat();
         // A power cut leaves each sector either old or new. The old contents are known only for the first sector.
-        let (sector, len) = (&block[..SECTOR], contents.len().min(SECTOR));
+        let sector = &block[..SECTOR];
+        let len = contents.len().min(SECTOR);
         let is_new = sector[..len] == contents[..len] && is_zero(&sector[len..]);
-        let is_old = match seq.0.checked_sub(SLOTS).filter(|before| *before >= header.first.0) {
-            Some(before) => SyncMarker::begins(sector, BatchSeq(before)),
-            None => is_zero(sector),
+        let is_old = match seq.0.checked_sub(SLOTS) {
+            // An earlier batch of this segment has used the same slot.
+            Some(earlier) if earlier >= header.first.0 => SyncMarker::begins(sector, BatchSeq(earlier)),
+            _ => is_zero(sector),
         };
         Some(Mismatch {
             at: MetadataCorruption { segment: header.segment, offset: slot_at(seal_at(header.segment_bytes), seq) },
@@ -71,9 +80,13 @@ impl Mismatch {
     /// Checks the seal of a segment that has a successor.
     pub fn seal(header: &SegmentHeader, trailer: &Trailer, seal: Seal) -> Option<Mismatch> {
         let block = trailer.block(0);
-        (trailer.seal != Some(seal) || !is_zero(&block[SEAL..])).then(|| Mismatch {
+        if trailer.seal == Some(seal) && is_zero(&block[SEAL..]) {
+            return None;
+        }
+        Some(Mismatch {
             at: MetadataCorruption { segment: header.segment, offset: seal_at(header.segment_bytes) },
             contents: seal.encode(&header.id).to_vec(),
+            // A crash can only leave the seal unwritten.
             durable_with: is_zero(block).then_some(seal.next),
         })
     }

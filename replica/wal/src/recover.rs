@@ -152,13 +152,17 @@ pub(crate) fn recover<D: Disk>(
     let Some(VerifiedLog { tail, first_segment, segments, damaged, missing }) = verified else {
         return Ok(repair::create(disk, id, options, spares)?);
     };
-    // Only a compaction recycles segments.
+    // Only a compaction recycles segments. Their old contents are zeroed like a torn tail, but are not reported as one.
     let ends_in_old_contents = first_segment > 1 && !repair::has_trace_of_next_batch(disk, &tail.cursor)?;
-    let torn_tail = repair::finalize_tail(disk, id, &tail)?.filter(|_| !ends_in_old_contents);
-    let repaired =
-        damaged.into_iter().map(|block| block.repair(disk, tail.cursor.segment)).collect::<Result<_, _>>()?;
+    let zeroed = repair::finalize_tail(disk, id, &tail)?;
+    let torn_tail = if ends_in_old_contents { None } else { zeroed };
+    let mut repaired = Vec::new();
+    for block in damaged {
+        repaired.push(block.repair(disk, tail.cursor.segment)?);
+    }
     gaps::fill_missing(disk, &missing)?;
     let spares = repair::spares(disk, options, spares)?;
+
     let last = tail.recent.back().map(|recent| &recent.marker);
     let recovery = Recovery {
         last: last.map(|last| last.seq),
@@ -192,33 +196,40 @@ pub fn read_damaged<D: Disk>(disk: &D, id: &WalId, replay: &mut dyn Replay) -> R
 }
 
 fn last_metadata((log, _): Verified) -> Option<Bytes> {
-    Some(log?.tail.recent.back()?.marker.metadata.clone())
+    let log = log?;
+    let last_batch = log.tail.recent.back()?;
+    Some(last_batch.marker.metadata.clone())
 }
 
 /// Verifies the log without modifying it.
 pub(crate) fn verify<D: Disk>(disk: &D, id: &WalId, replay: &mut dyn Replay) -> Result<Verified, OpenError> {
     let mut segments = inspect_segments(disk, id)?;
     let last_in_use = check_segment_sequence(&segments)?;
-    let spares = segments.split_off(&(last_in_use + 1)).into_values().map(|spare| (spare.number, spare.len)).collect();
+    let unused = segments.split_off(&(last_in_use + 1));
+    let spares = unused.into_values().map(|spare| (spare.number, spare.len)).collect();
     let Some(first) = segments.values().next().and_then(|segment| segment.header) else { return Ok((None, spares)) };
 
     let mut scan =
         Scan { disk, id, segments: &segments, recent: VecDeque::new(), found: Vec::new(), mismatches: Vec::new() };
     // After compaction there is no predecessor to check against, so the chain starts from the lowest segment's header.
-    let mut at = if first.segment == 1 { (BatchSeq(1), Digest::default()) } else { (first.first, first.previous) };
+    let mut link = if first.segment == 1 { (BatchSeq(1), Digest::default()) } else { (first.first, first.previous) };
     let mut offset = DATA_AT;
     for segment in segments.values() {
-        let continues = segment.header.is_some_and(|header| (header.first, header.previous) == at);
-        let seal = segment.trailer.seal.as_ref().filter(|_| continues && segment.number + 1 < last_in_use);
-        match seal.filter(|seal| replay.skip(segment.number, &seal.last)) {
-            Some(seal) => {
-                scan.recent.clear();
-                at = (seal.next, seal.last);
-            }
-            None => (at, offset) = scan.segment(segment, at, &mut |record| replay.record(record))?,
+        // The caller may skip a sealed segment that continues the chain, unless it is one of the last two.
+        let continues = segment.header.is_some_and(|header| (header.first, header.previous) == link);
+        let may_skip = continues && segment.number + 1 < last_in_use;
+        if may_skip
+            && let Some(seal) = &segment.trailer.seal
+            && replay.skip(segment.number, &seal.last)
+        {
+            scan.recent.clear();
+            link = (seal.next, seal.last);
+        } else {
+            (link, offset) = scan.segment(segment, link, &mut |record| replay.record(record))?;
         }
     }
-    let (next, previous) = at;
+    let (next, previous) = link;
+
     if first.segment > 1 && scan.recent.is_empty() {
         // Compaction always keeps the last batch, so the segment that held it was lost.
         let sequence = BatchSeq(first.first.0.saturating_sub(1).max(1));
@@ -226,6 +237,7 @@ pub(crate) fn verify<D: Disk>(disk: &D, id: &WalId, replay: &mut dyn Replay) -> 
     }
     let synced = scan.synced();
     let damaged: Vec<Mismatch> = scan.mismatches.into_iter().filter(|mismatch| mismatch.is_damage(synced)).collect();
+
     // The evidence of more batches may have been damaged together with the first of them.
     let last_segment = &segments[&last_in_use];
     let has_damaged_metadata = damaged.iter().any(|mismatch| mismatch.segment() == last_in_use);
@@ -235,6 +247,7 @@ pub(crate) fn verify<D: Disk>(disk: &D, id: &WalId, replay: &mut dyn Replay) -> 
     {
         return Err(OpenError::Corrupt { segment: last_in_use, offset, sequence: next, fault: Fault::EndUnknown });
     }
+
     let recent = scan.recent;
     let active = segments.last_key_value().and_then(|(_, segment)| segment.header).expect("the segment is in use");
     let cursor = Cursor { segment: active.segment, offset, end: seal_at(active.segment_bytes), next, previous };
@@ -273,9 +286,9 @@ pub(crate) fn read_segment<D: Disk>(disk: &D, id: &WalId, number: u64) -> Result
         DecodedHeader::Valid(header) if header.id != *id => {
             return Err(OpenError::Foreign { file, found: header.id, expected: *id });
         }
+        DecodedHeader::Valid(header) if header.segment == number || planted!("past-believed") => Some(header),
         // A header with another number is left over in a recycled segment that is still a spare.
-        DecodedHeader::Valid(header) => (header.segment == number || planted!("past-believed")).then_some(header),
-        DecodedHeader::Invalid => None,
+        DecodedHeader::Valid(_) | DecodedHeader::Invalid => None,
     };
     let trailer = read_trailer(disk, id, number, len, header.as_ref())?;
     Ok(Segment { number, len, header, trailer })
@@ -327,7 +340,9 @@ pub(crate) fn find_later_batch<D: Disk>(
     let mut found = Vec::new();
     for offset in (offset + BLOCK..end).step_by(BLOCK as usize) {
         let read = read_batch(disk, id, segment.number, offset, end, None, &mut found)?;
-        if let Some(batch) = read.filter(&is_wanted) {
+        if let Some(batch) = read
+            && is_wanted(&batch)
+        {
             return Ok(Some(batch));
         }
     }
@@ -345,10 +360,11 @@ pub(crate) fn may_hide_marker<D: Disk>(
 ) -> Result<bool, IoFailure> {
     let end = segment.end_of_batches();
     let slot = segment.trailer.block(slot_at(0, next));
+    // The slot shows no damage if it holds a valid marker, the start of its previous one, or nothing.
     let holds_marker = segment.trailer.markers.iter().any(|marker| marker.seq.0 % SLOTS == next.0 % SLOTS);
     let holds_earlier_marker = SyncMarker::begins(slot, BatchSeq(next.0.wrapping_sub(SLOTS)));
-    let is_free = holds_marker || holds_earlier_marker || slot == ZEROS;
-    if offset >= end || is_free {
+    let is_slot_intact = holds_marker || holds_earlier_marker || slot == ZEROS;
+    if offset >= end || is_slot_intact {
         return Ok(false);
     }
     // A marker is written only after its batch is durable, so even the start of one is evidence.
@@ -390,8 +406,11 @@ fn read_trailer<D: Disk>(
     let file = segment_name(number);
     let mut bytes = vec![0; TRAILER as usize];
     disk.read_lossy(&file, seal_at(size), &mut bytes).map_err(IoFailure::of("read", &file))?;
-    let slot = |slot| SyncMarker::decode(&bytes[slot_at(0, BatchSeq(slot)) as usize..], id, number, slot);
-    let markers = (0..SLOTS).filter_map(slot).collect();
+    let marker_in = |slot| {
+        let slot_offset = slot_at(0, BatchSeq(slot)) as usize;
+        SyncMarker::decode(&bytes[slot_offset..], id, number, slot)
+    };
+    let markers = (0..SLOTS).filter_map(marker_in).collect();
     Ok(Trailer { markers, seal: Seal::decode(&bytes, id, number), bytes })
 }
 
@@ -414,6 +433,8 @@ fn check_segment_sequence(segments: &BTreeMap<u64, Segment>) -> Result<u64, Open
         };
         return Err(OpenError::Corrupt { segment: number, offset: 0, sequence, fault });
     }
+
+    // A seal is written only after the header of the next segment is durable.
     if let Some(seal) = &segments[last].trailer.seal {
         let segment = last + 1;
         let fault = if segments.contains_key(&segment) { Fault::SegmentHeader } else { Fault::SegmentMissing };
@@ -449,17 +470,18 @@ pub(crate) struct ScanPosition {
 impl<D: Disk> Scan<'_, D> {
     /// Visits the batches of a segment and checks that none is missing at its end.
     ///
-    /// `at` is the expected sequence number and the previous digest. Returns the same pair for the end of the segment,
-    /// and the offset of that end.
+    /// `link` is the expected sequence number and the previous digest. Returns the same pair for the end of the
+    /// segment, and the offset of that end.
     fn segment(
         &mut self,
         segment: &Segment,
-        at: (BatchSeq, Digest),
+        link: (BatchSeq, Digest),
         visit: &mut dyn FnMut(RecoveredRecord),
     ) -> Result<((BatchSeq, Digest), u64), OpenError> {
-        let (number, header) = (segment.number, segment.header.expect("the segment is in use"));
-        if (header.first, header.previous) != at {
-            let next = at.0;
+        let number = segment.number;
+        let header = segment.header.expect("the segment is in use");
+        let (next, previous) = link;
+        if (header.first, header.previous) != link {
             let fault = if header.first > next {
                 Fault::Continued(header.first)
             } else {
@@ -467,14 +489,19 @@ impl<D: Disk> Scan<'_, D> {
             };
             return Err(self.corrupt(number, 0, next, fault));
         }
-        let mut position = ScanPosition { next: at.0, previous: at.1, offset: DATA_AT };
+
+        let mut position = ScanPosition { next, previous, offset: DATA_AT };
         while self.advance(&header, &mut position, visit)? {}
         self.check_chain_end(segment, position.next, &position.previous, position.offset)?;
-        let last = self.recent.iter().map(|recent| &recent.marker).filter(|marker| marker.segment == number);
-        self.mismatches.extend(last.filter_map(|marker| Mismatch::marker(&header, &segment.trailer, marker)));
+
+        // The trailer should hold the markers of the segment's last batches, and a seal if the log continues.
+        let markers = self.recent.iter().map(|recent| &recent.marker).filter(|marker| marker.segment == number);
+        self.mismatches.extend(markers.filter_map(|marker| Mismatch::marker(&header, &segment.trailer, marker)));
         if self.segments.contains_key(&(number + 1)) {
             let seal = Seal { segment: number, next: position.next, last: position.previous };
-            self.mismatches.extend(Mismatch::seal(&header, &segment.trailer, seal));
+            if let Some(mismatch) = Mismatch::seal(&header, &segment.trailer, seal) {
+                self.mismatches.push(mismatch);
+            }
         }
         Ok(((position.next, position.previous), position.offset))
     }
@@ -495,14 +522,20 @@ impl<D: Disk> Scan<'_, D> {
         visit: &mut dyn FnMut(RecoveredRecord),
     ) -> Result<bool, IoFailure> {
         let ScanPosition { next, previous, offset } = *position;
-        let (end, expected) = (seal_at(header.segment_bytes), Some((next, &previous)));
+        let end = seal_at(header.segment_bytes);
+        let expected = Some((next, &previous));
         let read = read_batch(self.disk, self.id, header.segment, offset, end, expected, &mut self.found)?;
-        let Some(read) = read else { return Ok(false) };
-        self.found.iter().for_each(|span| visit(read.record(span)));
-        self.mismatches.extend(Mismatch::padding(&read));
-        let offset = offset + format::padded(read.bytes.len() as u64);
-        *position = ScanPosition { next: BatchSeq(next.0.saturating_add(1)), previous: read.digest, offset };
-        remember(&mut self.recent, read.into());
+        let Some(batch) = read else { return Ok(false) };
+
+        for span in &self.found {
+            visit(batch.record(span));
+        }
+        if let Some(mismatch) = Mismatch::padding(&batch) {
+            self.mismatches.push(mismatch);
+        }
+        let offset = offset + format::padded(batch.bytes.len() as u64);
+        *position = ScanPosition { next: BatchSeq(next.0.saturating_add(1)), previous: batch.digest, offset };
+        remember(&mut self.recent, batch.into());
         Ok(true)
     }
 
@@ -516,33 +549,39 @@ impl<D: Disk> Scan<'_, D> {
         at: u64,
     ) -> Result<(), OpenError> {
         let number = segment.number;
+        let corrupt = |fault| Err(self.corrupt(number, at, next, fault));
+
         let last_marked = segment.trailer.markers.iter().map(|marker| marker.seq).max();
-        let last_marked = last_marked.filter(|_| !planted!("damage-is-the-end"));
-        if let Some(later) = last_marked.filter(|seq| *seq >= next) {
-            return Err(self.corrupt(number, at, next, Fault::SyncMarker(later)));
+        if let Some(later) = last_marked
+            && later >= next
+            && !planted!("damage-is-the-end")
+        {
+            return corrupt(Fault::SyncMarker(later));
         }
-        let contradicted =
-            segment.trailer.markers.iter().any(|marker| {
-                self.recent.iter().any(|recent| recent.marker.seq == marker.seq && recent.marker != *marker)
-            });
-        if contradicted {
-            return Err(self.corrupt(number, at, next, Fault::Contradiction("a sync marker does not match its batch")));
+        let contradicts_batch = |marker: &SyncMarker| {
+            self.recent.iter().any(|recent| recent.marker.seq == marker.seq && recent.marker != *marker)
+        };
+        if segment.trailer.markers.iter().any(contradicts_batch) {
+            return corrupt(Fault::Contradiction("a sync marker does not match its batch"));
         }
+
+        if let Some(seal) = &segment.trailer.seal {
+            if seal.next > next {
+                return corrupt(Fault::Continued(seal.next));
+            }
+            if seal.next < next || seal.last != *previous {
+                return corrupt(Fault::Contradiction("the seal does not match the last batch"));
+            }
+        }
+
         // `Scan::segment` compares the next segment's header in full. A seal without a next segment was rejected
         // earlier.
-        match &segment.trailer.seal {
-            Some(seal) if seal.next > next => Err(self.corrupt(number, at, next, Fault::Continued(seal.next))),
-            Some(seal) if seal.next < next || seal.last != *previous => {
-                Err(self.corrupt(number, at, next, Fault::Contradiction("the seal does not match the last batch")))
-            }
-            Some(_) | None => match self.segments.get(&(number + 1)).and_then(|segment| segment.header) {
-                Some(header) if header.first > next => {
-                    Err(self.corrupt(number, at, next, Fault::Continued(header.first)))
-                }
-                // An unreadable seal could hide that the next segment is missing.
-                None if is_filler(segment.trailer.block(0)) => Err(self.corrupt(number, at, next, Fault::Unreadable)),
-                Some(_) | None => Ok(()),
-            },
+        let next_header = self.segments.get(&(number + 1)).and_then(|segment| segment.header);
+        match next_header {
+            Some(header) if header.first > next => corrupt(Fault::Continued(header.first)),
+            // An unreadable seal could hide that the next segment is missing.
+            None if is_filler(segment.trailer.block(0)) => corrupt(Fault::Unreadable),
+            Some(_) | None => Ok(()),
         }
     }
 
@@ -593,14 +632,17 @@ pub(crate) fn read_batch<D: Disk>(
     if space < BLOCK {
         return Ok(None);
     }
+
+    // The first block holds the header, which says how much more there is to read.
     let name = segment_name(segment);
     let mut bytes = BytesMut::zeroed(BLOCK as usize);
     disk.read_lossy(&name, offset, &mut bytes).map_err(IoFailure::of("read", &name))?;
     let Some(header) = BatchHeader::decode(&bytes, id, segment, offset) else { return Ok(None) };
-    let next = expected.is_none_or(|expected| expected == (header.seq, &header.previous));
-    if !next || format::padded(u64::from(header.len)) > space {
+    let is_expected = expected.is_none_or(|expected| expected == (header.seq, &header.previous));
+    if !is_expected || format::padded(u64::from(header.len)) > space {
         return Ok(None);
     }
+
     let len = header.len as usize;
     let available = bytes.len();
     bytes.resize(format::padded(len as u64) as usize, 0);

@@ -42,7 +42,9 @@ pub(crate) fn create<D: Disk>(
     if !spares.remove(&1) {
         allocate(disk, &name, options.segment_bytes)?;
     }
-    let (first, previous, segment_bytes) = (BatchSeq(1), Digest::default(), options.segment_bytes);
+    let first = BatchSeq(1);
+    let previous = Digest::default();
+    let segment_bytes = options.segment_bytes;
     let header = SegmentHeader { id: *id, segment: 1, first, segment_bytes, previous };
     let cursor = Cursor { segment: 1, offset: DATA_AT, end: seal_at(segment_bytes), next: first, previous };
     finalize_tail(disk, id, &Tail { cursor, header, before: None, recent: VecDeque::new() })?;
@@ -91,7 +93,8 @@ pub(crate) fn finalize_tail<D: Disk>(disk: &D, id: &WalId, tail: &Tail) -> Resul
     if let Some(before) = tail.before {
         // The process may have stopped after writing the new header, but before writing the seal and the last batch's
         // marker.
-        let (name, end) = (segment_name(before.segment), seal_at(before.segment_bytes));
+        let name = segment_name(before.segment);
+        let end = seal_at(before.segment_bytes);
         let seal = Seal { segment: before.segment, next: tail.header.first, last: tail.header.previous }.encode(id);
         let block: [&[u8]; 2] = [&seal, &ZEROS[SEAL..]];
         disk.write_at(&name, &[(end, &block)]).map_err(IoFailure::of("write", &name))?;
@@ -114,6 +117,7 @@ pub(crate) fn finalize_tail<D: Disk>(disk: &D, id: &WalId, tail: &Tail) -> Resul
     for slot in 0..SLOTS {
         write_slot(disk, id, &name, tail, slot)?;
     }
+    // The active segment has no seal.
     disk.write_at(&name, &[(tail.cursor.end, &[&ZEROS])]).map_err(IoFailure::of("write", &name))?;
     let torn_tail = zero_rest(disk, &name, &tail.cursor)?;
     sync_active()?;
@@ -175,8 +179,10 @@ fn zero_rest<D: Disk>(disk: &D, name: &str, cursor: &Cursor) -> Result<Option<To
         let is_stale: Vec<bool> = chunk.chunks(BLOCK as usize).map(|block| block != ZEROS).collect();
         for run in is_stale.chunk_by(bool::eq) {
             let end = at + run.len() as u64 * BLOCK;
-            if run[0] {
-                disk.write_at(name, &[(at, &vec![&ZEROS[..]; run.len()])]).map_err(IoFailure::of("write", name))?;
+            let is_run_stale = run[0];
+            if is_run_stale {
+                let zeros = vec![&ZEROS[..]; run.len()];
+                disk.write_at(name, &[(at, &zeros)]).map_err(IoFailure::of("write", name))?;
                 stale_end = Some(end);
             }
             at = end;

@@ -90,6 +90,8 @@ impl<D: Disk> Spares<D> {
             drop(state);
             return renamed.map_err(|failure| self.failed(failure));
         }
+
+        // Zero-filling is slow, so it runs without the lock.
         state.allocating = true;
         drop(state);
         let name = segment_name(next);
@@ -105,6 +107,7 @@ impl<D: Disk> Spares<D> {
         result
     }
 
+    /// Poisons the log, unless the disk is only full.
     fn failed(&self, failure: IoFailure) -> CommitError {
         if failure.is_no_space() { failure.into() } else { self.poison(failure) }
     }
@@ -128,12 +131,15 @@ impl<D: Disk> Spares<D> {
         let name = segment_name(segment);
         let len = self.disk.len(&name).map_err(IoFailure::of("read the size of", &name))?;
         let mut state = self.state();
-        let reserved = state.active + u64::from(state.allocating);
-        let is_full = state.deleting.is_some() || state.ready.len() + usize::from(state.allocating) >= state.limit;
+        // An allocation in progress counts as a spare, and has taken the number after the active segment.
+        let allocations = if state.allocating { 1 } else { 0 };
+        let reserved = state.active + allocations as u64;
+        let is_full = state.deleting.is_some() || state.ready.len() + allocations >= state.limit;
         if len != self.segment_bytes || is_full {
             return Ok(false);
         }
-        let number = state.ready.last().map_or(reserved, |last| reserved.max(*last)) + 1;
+        let highest = state.ready.last().map_or(reserved, |last| reserved.max(*last));
+        let number = highest + 1;
         self.rename(segment, number)?;
         state.ready.insert(number);
         Ok(true)
@@ -156,8 +162,8 @@ impl<D: Disk> Allocator<D> {
         (state.active, state.ready.len() as u64)
     }
 
-    /// Sets the number of spares to keep, which is at least [`SPARES`], and deletes one of those beyond it. Returns true
-    /// if it did. Commits do not wait for the deletion.
+    /// Sets the number of spares to keep, which is at least [`SPARES`], and deletes one of those beyond it. Returns
+    /// true if it did. Commits do not wait for the deletion.
     ///
     /// # Errors
     /// The file could not be deleted. That poisons the writer.

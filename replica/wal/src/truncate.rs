@@ -42,8 +42,10 @@ const COPY_CHUNK: u64 = 1 << 20;
 pub fn truncate_at<D: Disk>(disk: &D, id: &WalId, segment: u64, offset: u64) -> Result<(), IoFailure> {
     let files = list(disk)?;
     let mut numbers = segments(&files);
-    let kept = numbers.partition_point(|number| *number < segment || (*number == segment && offset > 0));
-    for number in numbers.split_off(kept).into_iter().rev() {
+    let kept_count = numbers.partition_point(|number| *number < segment || (*number == segment && offset > 0));
+    let dropped = numbers.split_off(kept_count);
+    // The highest segment goes first, so that a crash leaves no gap in the numbers.
+    for number in dropped.into_iter().rev() {
         let name = segment_name(number);
         let quarantined = quarantine_name(&name);
         // An existing quarantined file comes from an interrupted attempt and is at least as complete as this one, so it
@@ -57,6 +59,8 @@ pub fn truncate_at<D: Disk>(disk: &D, id: &WalId, segment: u64, offset: u64) -> 
         };
         done.map_err(IoFailure::of("quarantine", &name))?;
     }
+
+    // The last remaining segment becomes the active one.
     let Some(last) = numbers.last() else { return Ok(()) };
     let name = segment_name(*last);
     let len = disk.len(&name).map_err(IoFailure::of("read the size of", &name))?;
@@ -65,11 +69,14 @@ pub fn truncate_at<D: Disk>(disk: &D, id: &WalId, segment: u64, offset: u64) -> 
     if *last == segment {
         quarantine_copy(disk, &files, &name, len)?;
     }
+
+    // A file that has lost its end is replaced by a copy of the full size. Without space for that, it is dropped too.
     if len < size && valid_segment_bytes(size) {
         let files = list(disk)?;
         // The copy ends before the trailer, which the added zeros replace.
         let kept = len.min(seal_at(size)).min(kept_until);
-        return match copy_segment(disk, &files, (&name, kept), (&name, size)).map_err(IoFailure::of("extend", &name)) {
+        let copied = copy_segment(disk, &files, (&name, kept), (&name, size));
+        return match copied.map_err(IoFailure::of("extend", &name)) {
             Err(failure) if failure.is_no_space() => {
                 let _ = disk.remove(PARTIAL_COPY);
                 truncate_at(disk, id, *last, 0)
@@ -77,10 +84,12 @@ pub fn truncate_at<D: Disk>(disk: &D, id: &WalId, segment: u64, offset: u64) -> 
             extended => extended,
         };
     }
+
     if (SEGMENT_OVERHEAD..=len).contains(&size) {
         // Erase the rest and the trailer. The valid batches get new sync markers when the log is opened.
         let zeros = vec![0; COPY_CHUNK as usize];
-        for at in (seal_at(size).min(kept_until)..size).step_by(zeros.len()) {
+        let erase_from = seal_at(size).min(kept_until);
+        for at in (erase_from..size).step_by(zeros.len()) {
             let erased = &zeros[..COPY_CHUNK.min(size - at) as usize];
             disk.write_at(&name, &[(at, &[erased])]).map_err(IoFailure::of("write", &name))?;
         }
@@ -129,7 +138,9 @@ pub fn exchange_quarantined<D: Disk>(disk: &D, first: u64) -> io::Result<()> {
         disk.rename(name, &waiting_name(name))?;
     }
     for file in &files {
-        if let Some(name) = file.strip_prefix(QUARANTINE_PREFIX).filter(|name| segment_number(name).is_some()) {
+        if let Some(name) = file.strip_prefix(QUARANTINE_PREFIX)
+            && segment_number(name).is_some()
+        {
             disk.rename(file, name)?;
         }
     }
@@ -165,6 +176,7 @@ fn quarantine_name(name: &str) -> String {
 /// The file in which a copy of a segment is written.
 const PARTIAL_COPY: &str = "damaged-part";
 
+/// Copies a segment to the quarantine, unless it is there already or the disk is full.
 fn quarantine_copy<D: Disk>(disk: &D, files: &[String], name: &str, len: u64) -> Result<(), IoFailure> {
     let to = quarantine_name(name);
     if files.contains(&to) {

@@ -135,19 +135,25 @@ impl<D: Disk> Wal<D> {
         if metadata.len() > MAX_METADATA {
             return Err(PrepareError::MetadataTooLarge { bytes: metadata.len(), max: MAX_METADATA });
         }
-        let (mut framed, mut copied) = (0_u64, metadata.len());
+
+        // `framed` is the size of the records on the disk. `copied` is the size of the buffer for the small parts.
+        let mut framed = 0_u64;
+        let mut copied = metadata.len();
         for record in &records {
             framed += FRAME as u64;
             copied += FRAME;
             for part in &record.payload {
                 framed += part.len() as u64;
-                copied += if part.len() <= COPY_UP_TO { part.len() } else { 0 };
+                if part.len() <= COPY_UP_TO {
+                    copied += part.len();
+                }
             }
         }
         let max = self.max_batch_bytes();
         if framed > max {
             return Err(PrepareError::TooLarge { bytes: framed, max });
         }
+
         let len = BATCH as u64 + metadata.len() as u64 + framed;
         let switch = self.switch_segment_if_full(format::padded(len));
         let Cursor { segment, offset, next: seq, previous, .. } = self.cursor;
@@ -174,11 +180,11 @@ impl<D: Disk> Wal<D> {
         let mut at = offset + (BATCH + metadata.len()) as u64;
         for record in records {
             let len = record.payload.iter().map(Bytes::len).sum::<usize>() as u32;
-            let mut payload = format::record_hasher(&self.id, segment, at, seq, len, record.kind);
-            record.payload.iter().for_each(|part| {
-                payload.update(part);
-            });
-            let frame = Frame { digest: *payload.finalize().as_bytes(), seq, len, kind: record.kind }.encode();
+            let mut record_hasher = format::record_hasher(&self.id, segment, at, seq, len, record.kind);
+            for part in &record.payload {
+                record_hasher.update(part);
+            }
+            let frame = Frame { digest: *record_hasher.finalize().as_bytes(), seq, len, kind: record.kind }.encode();
             hasher.update(&frame);
             copies.put_slice(&frame);
             for part in record.payload {
@@ -199,10 +205,10 @@ impl<D: Disk> Wal<D> {
         format::set_batch_digest(&mut header, &digest);
         let marker = SyncMarker { seq, segment, offset, len: batch.len, digest, metadata };
         self.last_segment = Some(segment);
-        let head = marker.encode(&self.id);
+        let marker_head = marker.encode(&self.id);
         self.cursor =
             Cursor { offset: offset + format::padded(len), next: BatchSeq(seq.0 + 1), previous: digest, ..self.cursor };
-        Ok((Prepared { header, pieces, marker, marker_head: head, switch }, locations))
+        Ok((Prepared { header, pieces, marker, marker_head, switch }, locations))
     }
 
     /// Moves to the next segment if `bytes` do not fit into the current one.

@@ -41,6 +41,7 @@ struct PlacedMarker {
 }
 
 impl PlacedMarker {
+    /// Returns the contents of the marker's whole slot, including the padding.
     fn slot(&self) -> [&[u8]; 3] {
         [&self.head, &self.metadata, &ZEROS[MARKER + self.metadata.len()..]]
     }
@@ -155,13 +156,16 @@ impl<D: Disk> Writer<D> {
     fn try_commit(&mut self, batch: &Prepared) -> Result<(), CommitError> {
         let marker = &batch.marker;
         let previous_marker = self.unsynced_marker.take();
-        if let Some(previous) = previous_marker.filter(|_| planted!("marker-deferred")) {
+        if let Some(previous) = previous_marker
+            && planted!("marker-deferred")
+        {
             self.write_marker(&previous)?;
         }
         if let Some(switch) = &batch.switch {
             self.start_segment(marker.segment, switch)?;
         }
         assert!(marker.segment == self.segment, "batch {} is placed in segment {}", marker.seq, marker.segment);
+
         let mut slices: Vec<&[u8]> = Vec::with_capacity(batch.pieces.len() + 2);
         slices.push(&batch.header);
         slices.extend(batch.pieces.iter().map(|piece| &piece[..]).filter(|piece| !piece.is_empty()));
@@ -169,6 +173,7 @@ impl<D: Disk> Writer<D> {
         if padding > 0 {
             slices.push(&ZEROS[..padding as usize]);
         }
+
         let placed = PlacedMarker {
             at: slot_at(self.seal_at, marker.seq),
             head: batch.marker_head,

@@ -113,8 +113,11 @@ pub(crate) fn verify<D: Disk>(disk: &D, id: &WalId, replay: &mut dyn Replay) -> 
     let cursor =
         Cursor { segment: last_segment, offset: scan.offset, end: seal_at(header.segment_bytes), next, previous };
     // Recovery seals the segment before the last one again, which needs the exact values from both headers.
-    let before = segments.get(&(last_segment - 1)).filter(|before| !before.is_short());
-    let before = before.and_then(|before| before.header).filter(|_| scan.headers.contains_key(&last_segment));
+    let has_exact_header = scan.headers.contains_key(&last_segment);
+    let before = match segments.get(&(last_segment - 1)) {
+        Some(before) if has_exact_header && !before.is_short() => before.header,
+        _ => None,
+    };
     let restored_headers = scan.headers.values().filter(|header| segments[&header.segment].header.is_none());
     let damaged = restored_headers.map(Mismatch::header).collect();
 
@@ -251,9 +254,11 @@ impl<D: Disk> GapScan<'_, D> {
     fn advance(&mut self, segment: &Segment, end: u64) -> Result<bool, IoFailure> {
         let expected = self.link.as_ref().map(|(seq, previous)| (*seq, previous));
         let read = read_batch(self.disk, self.id, segment.number, self.offset, end, expected, &mut self.found)?;
-        let Some(batch) = read.filter(|batch| self.is_proven || !contradicts_marker(segment, batch)) else {
+        let Some(batch) = read else { return Ok(false) };
+        if !self.is_proven && contradicts_marker(segment, &batch) {
             return Ok(false);
-        };
+        }
+
         for span in &self.found {
             records::deliver(batch.record(span), self.is_proven, self.replay);
         }
@@ -289,10 +294,10 @@ impl<D: Disk> GapScan<'_, D> {
         while self.is_proven && offset < batch.header.offset {
             let mut head = [0; format::BATCH];
             self.disk.read_lossy(&name, offset, &mut head).map_err(IoFailure::of("read", &name))?;
-            let header = BatchHeader::decode(&head, self.id, segment.number, offset);
-            let Some(header) = header.filter(|header| previous.is_none_or(|digest| digest == header.previous)) else {
+            let Some(header) = BatchHeader::decode(&head, self.id, segment.number, offset) else { break };
+            if previous.is_some_and(|digest| digest != header.previous) {
                 break;
-            };
+            }
             let digest = format::claimed_digest(&head);
             if digest == batch.header.previous {
                 return Ok(true);
@@ -316,17 +321,19 @@ impl<D: Disk> GapScan<'_, D> {
         }
         let next_header = following.and_then(|following| following.header);
         let mut offset = first.header.offset;
-        let mut link = (first.header.seq, first.header.previous);
+        let mut seq = first.header.seq;
+        let mut previous = first.header.previous;
         loop {
             let end = segment.end_of_batches();
-            let expected = Some((link.0, &link.1));
+            let expected = Some((seq, &previous));
             let read = read_batch(self.disk, self.id, segment.number, offset, end, expected, &mut Vec::new())?;
             let Some(batch) = read else { return Ok(false) };
             if marked(&batch.digest) || next_header.is_some_and(|header| header.previous == batch.digest) {
                 return Ok(true);
             }
             offset += format::padded(batch.bytes.len() as u64);
-            link = (BatchSeq(batch.header.seq.0.saturating_add(1)), batch.digest);
+            seq = BatchSeq(batch.header.seq.0.saturating_add(1));
+            previous = batch.digest;
         }
     }
 
@@ -368,8 +375,9 @@ impl<D: Disk> GapScan<'_, D> {
         end: u64,
         last_synced: Option<BatchSeq>,
     ) -> Result<(), IoFailure> {
-        let is_ahead = |marker: &&SyncMarker| Some(marker.seq) == last_synced && marker.offset >= self.offset;
-        let Some(marker) = segment.trailer.markers.iter().find(is_ahead) else {
+        let marks_last_batch = |marker: &&SyncMarker| Some(marker.seq) == last_synced && marker.offset >= self.offset;
+        let Some(marker) = segment.trailer.markers.iter().find(marks_last_batch) else {
+            // Nothing says where the last batch ends, so the rest of the segment is searched.
             let following = last_synced.map_or(u64::MAX, |last| last.0.saturating_add(1));
             self.salvage(segment, end.max(self.offset), BatchSeq(following), None)?;
             self.report(segment.number, self.offset, Loss::Unknown);
@@ -393,15 +401,15 @@ impl<D: Disk> GapScan<'_, D> {
             (_, None) if !valid_segment_bytes(active.len) || active.trailer.markers.is_empty() => Fault::SegmentHeader,
             _ if active.trailer.seal.is_some() => Fault::SegmentMissing,
             (None, _) => Fault::EndUnknown,
-            (Some(link), _) => {
+            (Some((next, previous)), _) => {
                 let last_known = self.recent.back().map_or(0, |recent| recent.marker.seq.0);
-                let has_last_metadata = last_known.saturating_add(1) == link.0.0;
+                let has_last_metadata = last_known.saturating_add(1) == next.0;
                 // The search has passed over such a batch. It may be an imitation, or one whose marker is lost.
                 let is_ahead = |batch: &VerifiedBatch| self.is_ahead(batch);
                 let has_doubtful_batch = find_later_batch(self.disk, self.id, active, self.offset, is_ahead)?.is_some();
                 let is_last = self.is_proven && has_last_metadata && !has_doubtful_batch;
-                if is_last && !may_hide_marker(self.disk, active, self.offset, link.0, &link.1)? {
-                    return Ok(link);
+                if is_last && !may_hide_marker(self.disk, active, self.offset, next, &previous)? {
+                    return Ok((next, previous));
                 }
                 Fault::EndUnknown
             }

@@ -64,7 +64,7 @@ pub(super) fn salvage<D: Disk>(
             replay.damaged_batch(BatchPlace { segment: range.segment, offset, len: batch.bytes.len() });
         }
         // After a search, the next header may lie inside this batch.
-        is_proven &= has_known_frames;
+        is_proven = is_proven && has_known_frames;
         offset += batch.bytes.len() as u64;
     }
     Ok(())
@@ -107,6 +107,7 @@ impl DamagedBatch<'_> {
         if !has_matching_digest && frames_of(&self.bytes, &mut spans).is_none() {
             return false;
         }
+
         let has_proven_digest = self.range.proven_digests.contains(&format::claimed_digest(&self.bytes));
         let is_proven = is_proven || (has_matching_digest && has_proven_digest);
         let records: Vec<Option<RecoveredRecord>> = spans.iter().map(|span| self.record_of(span)).collect();
@@ -115,6 +116,7 @@ impl DamagedBatch<'_> {
         if !has_matching_digest && (!is_complete || records.is_empty()) {
             return false;
         }
+
         if is_complete {
             replay.gap(self.gap(0, Loss::Nothing));
         }
@@ -139,6 +141,8 @@ impl DamagedBatch<'_> {
         if matches(&self.bytes) {
             return true;
         }
+
+        // The digest is the last field of the header. Try each bit before it.
         let mut bytes = self.bytes.to_vec();
         for at in 0..BATCH - size_of_val(&claimed) {
             for bit in 0..8 {
@@ -207,6 +211,9 @@ fn frames_of(blocks: &[u8], spans: &mut Vec<RecordSpan>) -> Option<format::Diges
     let head: &[u8; BATCH] = blocks.first_chunk().expect("a block holds a batch header");
     let claimed = BatchHeader::read_unchecked(head);
     let fills_blocks = format::padded(u64::from(claimed.len)) == blocks.len() as u64;
-    let unpadded = blocks.get(..claimed.len as usize).filter(|_| fills_blocks)?;
+    if !fills_blocks {
+        return None;
+    }
+    let unpadded = blocks.get(..claimed.len as usize)?;
     format::follow_frames(&claimed, unpadded, spans)
 }
