@@ -90,16 +90,20 @@ impl Encoding for Ballot {
     }
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (height, round) = (reader.height("ballot height")?, reader.u32("ballot round")?);
+        let height = reader.height("ballot height")?;
+        let round = reader.u32("ballot round")?;
         let step = Step::read(reader)?;
         let block = reader.option(|reader| reader.digest("ballot block"))?;
         let valid_round = reader.option(|reader| reader.u32("valid round"))?;
         let is_consistent = match step {
+            // A valid round must be an earlier one. `None` compares below every round.
             Step::Propose => block.is_some() && valid_round < Some(round),
             Step::Prevote | Step::Precommit => valid_round.is_none(),
         };
-        let ballot = Ballot { height, round, step, block, valid_round };
-        is_consistent.then_some(ballot).ok_or(DecodeError::OutOfRange { what: "ballot" })
+        if !is_consistent {
+            return Err(DecodeError::OutOfRange { what: "ballot" });
+        }
+        Ok(Ballot { height, round, step, block, valid_round })
     }
 }
 
@@ -110,7 +114,10 @@ impl fmt::Display for Ballot {
             Some(block) => block.fmt(f)?,
             None => f.write_str("nil")?,
         }
-        self.valid_round.map_or(Ok(()), |round| write!(f, " valid-round={round}"))
+        if let Some(round) = self.valid_round {
+            write!(f, " valid-round={round}")?;
+        }
+        Ok(())
     }
 }
 
@@ -183,7 +190,8 @@ impl Certificate {
             return Err(ProofError::Epoch { found: header.epoch, expected: configuration.epoch() });
         }
         let step = if planted!("prevotes-decide") { self.ballot.step } else { Step::Precommit };
-        let expected = Ballot::vote(header.height, self.ballot.round, step, Some(Digest::of(&header.encode())));
+        let hash = Digest::of(&header.encode());
+        let expected = Ballot::vote(header.height, self.ballot.round, step, Some(hash));
         if self.ballot != expected && !planted!("certificate-for-other-block") {
             return Err(ProofError::OtherBlock);
         }

@@ -131,13 +131,17 @@ impl Verifier for Ed25519 {
             [check] => item(check).verify_single().is_ok(),
             _ => {
                 let mut batch = batch::Verifier::new();
-                unknown.iter().for_each(|check| batch.queue(item(check)));
+                for check in &unknown {
+                    batch.queue(item(check));
+                }
                 batch.verify(rand::rng()).is_ok()
             }
         };
+
         if are_valid {
             let [current, previous] = &mut *self.cache();
             for check in unknown {
+                // A full generation replaces the previous one, which bounds the cache.
                 if current.len() == CACHE_GENERATION {
                     mem::swap(current, previous);
                     current.clear();

@@ -35,18 +35,23 @@ impl Evidence {
 
 impl Signed for Evidence {
     fn collect_checks(&self, service: ServiceId, checks: &mut Vec<Check>) {
-        self.0.iter().for_each(|ballot| ballot.collect_checks(service, checks));
+        for ballot in &self.0 {
+            ballot.collect_checks(service, checks);
+        }
     }
 }
 
 impl Encoding for Evidence {
     fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        self.0[1].write(self.0[0].write(out))
+        let [first, second] = &self.0;
+        first.write(out);
+        second.write(out)
     }
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        Evidence::new(SignedBallot::read(reader)?, SignedBallot::read(reader)?)
-            .map_err(|_| DecodeError::OutOfRange { what: "second ballot of the evidence" })
+        let first = SignedBallot::read(reader)?;
+        let second = SignedBallot::read(reader)?;
+        Evidence::new(first, second).map_err(|_| DecodeError::OutOfRange { what: "second ballot of the evidence" })
     }
 }
 

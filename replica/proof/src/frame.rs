@@ -1,5 +1,6 @@
 //! Frames, in which clients sign their requests, and the block bodies that carry them.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -56,7 +57,8 @@ impl<B: ByteString> FrameParts<B> {
         if requests.is_empty() {
             return Err(DecodeError::OutOfRange { what: "number of requests" });
         }
-        reader.finish("frame").map(|()| FrameParts { signature, admin_sequence, requests })
+        reader.finish("frame")?;
+        Ok(FrameParts { signature, admin_sequence, requests })
     }
 }
 
@@ -88,8 +90,11 @@ impl Frame {
         out.u8(FRAME_TAG).raw(&[0; 64]).raw(&signer.public_key().0).raw(&nonce).u64(admin_sequence);
         out.list(requests, |request, out| out.bytes(request));
         let mut bytes = out.finish();
+
+        // The signature covers the content, so it replaces the zeros only at the end.
         let id = Digest::of(&bytes[CONTENT_OFFSET..]);
-        bytes[1..CONTENT_OFFSET].copy_from_slice(&signer.sign(&frame_digest(service, id)).bytes);
+        let signature = signer.sign(&frame_digest(service, id));
+        bytes[1..CONTENT_OFFSET].copy_from_slice(&signature.bytes);
         let bytes = Bytes::from(bytes);
         Ok(Frame { id, parts: FrameParts::parse(bytes.clone())?, bytes })
     }
@@ -103,8 +108,10 @@ impl Frame {
 
     /// Returns the height in the [nonce](Self::nonce) of an encoded frame. For any other nonce, it is a random number.
     pub fn seen_height(encoded: &[u8]) -> Option<Height> {
+        // The nonce follows the client's key.
+        let from_nonce = encoded.get(CONTENT_OFFSET + 32..)?;
         let mut height = [0; 8];
-        height[..SEEN_HEIGHT_BYTES].copy_from_slice(encoded.get(CONTENT_OFFSET + 32..)?.get(..SEEN_HEIGHT_BYTES)?);
+        height[..SEEN_HEIGHT_BYTES].copy_from_slice(from_nonce.get(..SEEN_HEIGHT_BYTES)?);
         Some(Height::new(u64::from_le_bytes(height)))
     }
 
@@ -139,11 +146,9 @@ impl Frame {
 
     /// Returns the membership change and the epoch that it is for, if that is the frame's only request.
     pub fn membership_change(&self) -> Option<(Change, Epoch)> {
-        match self.requests() {
-            [request] => match Request::decode(&**request) {
-                Ok(Request::ChangeMembers { change, epoch }) => Some((change, epoch)),
-                _ => None,
-            },
+        let [request] = self.requests() else { return None };
+        match Request::decode(&**request) {
+            Ok(Request::ChangeMembers { change, epoch }) => Some((change, epoch)),
             _ => None,
         }
     }
@@ -193,17 +198,29 @@ impl Body {
     /// Like [`Self::to_bytes_with_tick`], for a block that raises the service to a [level](Self::level_of). A block
     /// without a tick raises nothing.
     pub fn to_bytes_with_level(&self, tick: Option<u64>, level: FeatureLevel) -> Bytes {
-        let raise = (tick.is_some() && level > FeatureLevel::CLOCKS).then_some(Command::SetFeatureLevel { level });
-        let commands = tick.map(|elapsed| Command::Tick { elapsed }).into_iter().chain(raise).map(|it| it.encode());
-        let entries = commands.chain(self.frames.iter().map(|frame| frame.bytes.clone()));
-        encode_body(&entries.chain(self.snapshot.then(|| Command::Snapshot.encode())).collect::<Vec<_>>())
+        // There is room for the tick, the level and the snapshot marker.
+        let mut entries = Vec::with_capacity(self.frames.len() + 3);
+        if let Some(elapsed) = tick {
+            entries.push(Command::Tick { elapsed }.encode());
+            // A tick alone stands for the level `CLOCKS`.
+            if level > FeatureLevel::CLOCKS {
+                entries.push(Command::SetFeatureLevel { level }.encode());
+            }
+        }
+        entries.extend(self.frames.iter().map(|frame| frame.bytes.clone()));
+        if self.snapshot {
+            entries.push(Command::Snapshot.encode());
+        }
+        encode_body(&entries)
     }
 
     /// Returns the microseconds by which an encoded body advances the service clock. From feature level 5 on, that is
     /// the first entry of each block without a membership change.
     pub fn tick_of(body: &[u8]) -> Option<u64> {
         let mut reader = Reader::new(body);
-        match reader.u32("command count").and_then(|_| Command::decode(reader.bytes("command")?)) {
+        reader.u32("command count").ok()?;
+        let first_entry = reader.bytes("command").ok()?;
+        match Command::decode(first_entry) {
             Ok(Command::Tick { elapsed }) => Some(elapsed),
             _ => None,
         }
@@ -245,10 +262,18 @@ impl Body {
                 known: FeatureLevel::LATEST.get(),
             });
         }
-        let commands = usize::from(level >= FeatureLevel::CLOCKS) + usize::from(level > FeatureLevel::CLOCKS);
-        let frames = entries.into_iter().skip(commands).map(Frame::from_bytes).collect::<Result<_, _>>()?;
+
+        // The frames follow the tick and the level, if the body has those.
+        let leading_commands = match level.cmp(&FeatureLevel::CLOCKS) {
+            Ordering::Less => 0,
+            Ordering::Equal => 1,
+            Ordering::Greater => 2,
+        };
+        let frames = entries.into_iter().skip(leading_commands).map(Frame::from_bytes).collect::<Result<_, _>>()?;
         let body = Body { frames, snapshot };
-        if body.frames.iter().map(Frame::id).collect::<BTreeSet<_>>().len() < body.frames.len() {
+
+        let distinct_frames = body.frames.iter().map(Frame::id).collect::<BTreeSet<_>>().len();
+        if distinct_frames < body.frames.len() {
             return Err(DecodeError::OutOfRange { what: "repeated frame" });
         }
         if body.requests() > BLOCK_COMMANDS_MAX {
@@ -266,7 +291,9 @@ impl Body {
 impl Signed for Body {
     fn collect_checks(&self, service: ServiceId, checks: &mut Vec<Check>) {
         if !planted!("proposed-frames-unverified") {
-            self.frames.iter().for_each(|frame| frame.collect_checks(service, checks));
+            for frame in &self.frames {
+                frame.collect_checks(service, checks);
+            }
         }
     }
 }

@@ -22,8 +22,10 @@ pub struct AdminPin {
 impl AdminPin {
     /// Returns the pin of a genesis, or `None` in the crash model.
     pub fn of(genesis: &Genesis) -> Option<Self> {
-        (genesis.fault_model == FaultModel::Byzantine)
-            .then(|| AdminPin { service: genesis.service, settings: settings_digest(genesis) })
+        if genesis.fault_model != FaultModel::Byzantine {
+            return None;
+        }
+        Some(AdminPin { service: genesis.service, settings: settings_digest(genesis) })
     }
 
     /// Returns `genesis` with the Byzantine fault model, and with the service id that names `admin` as its admin key.
@@ -46,9 +48,11 @@ impl AdminPin {
     /// Returns true if a frame only gives the service the council that its genesis names, and a member has signed it.
     pub fn is_seated_by(&self, signer: &PublicKey, requests: &[impl AsRef<[u8]>]) -> bool {
         let [request] = requests else { return false };
-        sets_council(request.as_ref())
-            && matches!(Control::decode(request.as_ref()), Ok(Control::SetCouncil(council))
-                if council.member(&signer.0).is_some() && self.names(&council))
+        if !sets_council(request.as_ref()) {
+            return false;
+        }
+        let Ok(Control::SetCouncil(council)) = Control::decode(request.as_ref()) else { return false };
+        council.member(&signer.0).is_some() && self.names(&council)
     }
 
     /// Returns true if `key` is the admin key.
@@ -57,12 +61,16 @@ impl AdminPin {
     }
 }
 
+/// Returns the digest of a founding council, which takes the place of the admin key.
 fn stand_in(council: &Council) -> PublicKey {
-    PublicKey(*Digest::of_parts(&[b"lockstep founding council", &Writer::encode(|out| council.write(out))]).as_bytes())
+    let encoded = Writer::encode(|out| council.write(out));
+    let digest = Digest::of_parts(&[b"lockstep founding council", &encoded]);
+    PublicKey(*digest.as_bytes())
 }
 
 fn settings_digest(genesis: &Genesis) -> Digest {
-    Digest::of(&Genesis { service: ServiceId::from_bytes([0; 16]), ..genesis.clone() }.encode())
+    let without_id = Genesis { service: ServiceId::from_bytes([0; 16]), ..genesis.clone() };
+    Digest::of(&without_id.encode())
 }
 
 fn service_id(settings: Digest, admin: &PublicKey) -> ServiceId {

@@ -54,7 +54,8 @@ impl History {
 
     /// Returns the configuration of an epoch, if it is known.
     pub fn configuration(&self, epoch: Epoch) -> Option<&Configuration> {
-        self.configurations.get(usize::try_from(epoch.get().checked_sub(1)?).ok()?)
+        let index = epoch.get().checked_sub(1)?;
+        self.configurations.get(usize::try_from(index).ok()?)
     }
 
     /// Returns the changes that lead from `epoch` to the newest configuration.
@@ -74,7 +75,8 @@ impl History {
             return Ok(false);
         }
         change.certificate.check_decides(&change.header, current)?;
-        let next = change.header.change.and_then(|change| current.apply(&change).ok()).ok_or(ProofError::Change)?;
+        let membership_change = change.header.change.ok_or(ProofError::Change)?;
+        let next = current.apply(&membership_change).map_err(|_| ProofError::Change)?;
         self.configurations.push(next);
         self.changes.push(change.clone());
         Ok(true)
@@ -92,17 +94,22 @@ impl History {
         change: EpochChange,
     ) -> Result<bool, ProofError> {
         let epoch = change.header.epoch;
-        let Some((known, voters)) = self.end_of(epoch).zip(self.configuration(epoch)) else {
-            return self.extend(&*verify(service, verifier, change)?);
+        let (Some(known), Some(voters)) = (self.end_of(epoch), self.configuration(epoch)) else {
+            let verified = verify(service, verifier, change)?;
+            return self.extend(&verified);
         };
         // Replicas may hold different certificates for one block.
         if known.header == change.header {
             return Ok(false);
         }
+
         // Every block of the epoch has a certificate, but only one has a change.
-        change.header.change.ok_or(ProofError::Change)?;
+        if change.header.change.is_none() {
+            return Err(ProofError::Change);
+        }
         change.certificate.check_decides(&change.header, voters)?;
-        verify(service, verifier, change).and(Err(ProofError::Fork { epoch }))
+        verify(service, verifier, change)?;
+        Err(ProofError::Fork { epoch })
     }
 
     /// [Learns](Self::learn) consecutive changes, the first of which must end the epoch `from`. Returns the epoch after
@@ -117,10 +124,16 @@ impl History {
         from: Epoch,
         page: Vec<EpochChange>,
     ) -> Result<Epoch, ProofError> {
-        page.into_iter().try_fold(from, |expected, change| match change.header.epoch {
-            found if found != expected => Err(ProofError::Epoch { found, expected }),
-            found => self.learn(service, verifier, change).map(|_| Epoch::new(found.get() + 1)),
-        })
+        let mut expected = from;
+        for change in page {
+            let found = change.header.epoch;
+            if found != expected {
+                return Err(ProofError::Epoch { found, expected });
+            }
+            self.learn(service, verifier, change)?;
+            expected = Epoch::new(found.get() + 1);
+        }
+        Ok(expected)
     }
 
     /// Returns the change that ended an epoch, if it is known.
@@ -134,10 +147,11 @@ impl History {
     /// The known changes contradict the statement.
     pub fn check_within_epoch(&self, statement: &Statement) -> Result<(), ProofError> {
         let Statement { epoch, height, block, .. } = *statement;
-        let start = self.end_of(Epoch::new(epoch.get().saturating_sub(1)));
-        let is_last = |end: &EpochChange| (end.header.height, end.certificate.ballot.block) == (height, Some(block));
-        let is_within = start.is_none_or(|start| height > start.header.height)
-            && self.end_of(epoch).is_none_or(|end| height < end.header.height || is_last(end));
-        if is_within { Ok(()) } else { Err(ProofError::OutsideEpoch { epoch }) }
+        let previous_end = self.end_of(Epoch::new(epoch.get().saturating_sub(1)));
+        let is_after_start = previous_end.is_none_or(|end| height > end.header.height);
+        // The block with the change is the last one of its own epoch.
+        let is_last = |end: &EpochChange| end.header.height == height && end.certificate.ballot.block == Some(block);
+        let is_up_to_end = self.end_of(epoch).is_none_or(|end| height < end.header.height || is_last(end));
+        if is_after_start && is_up_to_end { Ok(()) } else { Err(ProofError::OutsideEpoch { epoch }) }
     }
 }

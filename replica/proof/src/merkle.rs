@@ -2,6 +2,15 @@
 //!
 //! Each level pairs the nodes of the level below, and a last node without a partner moves up unchanged. That gives the
 //! same shape as RFC 6962. Leaves and inner nodes have different prefixes, so one cannot pose as the other.
+//!
+//! In this tree of five leaves, the path for the leaves `b` and `c` is `a`, `d`, `e`:
+//!
+//! ```text
+//! level 3   abcde
+//! level 2   abcd          e
+//! level 1   ab     cd     e
+//! level 0   a  b   c  d   e
+//! ```
 
 use std::ops::Range;
 
@@ -17,7 +26,13 @@ pub(crate) struct Tree(Vec<Vec<Digest>>);
 
 impl Tree {
     pub fn new(leaves: Vec<Digest>) -> Self {
-        Tree(std::iter::successors(Some(leaves), |level| (level.len() > 1).then(|| parents(level))).collect())
+        let mut levels = vec![leaves];
+        while let Some(top) = levels.last()
+            && top.len() > 1
+        {
+            levels.push(parents(top));
+        }
+        Tree(levels)
     }
 
     /// Returns the root, which is zero for a tree without leaves.
@@ -30,8 +45,12 @@ impl Tree {
         let mut path = Vec::new();
         for level in &self.0 {
             let (left, right) = needs_neighbours(&range, level.len());
-            path.extend(left.then(|| level[range.start - 1]));
-            path.extend(right.then(|| level[range.end]));
+            if left {
+                path.push(level[range.start - 1]);
+            }
+            if right {
+                path.push(level[range.end]);
+            }
             range = range.start / 2..range.end.div_ceil(2);
         }
         path
@@ -53,14 +72,20 @@ pub(crate) fn root_of(mut nodes: Vec<Digest>, mut start: usize, mut width: usize
         if right {
             nodes.push(path.next()?);
         }
-        (nodes, start, width) = (parents(&nodes), start / 2, width.div_ceil(2));
+        nodes = parents(&nodes);
+        start /= 2;
+        width = width.div_ceil(2);
     }
-    path.next().is_none().then(|| nodes[0])
+    let is_path_too_long = path.next().is_some();
+    if is_path_too_long { None } else { Some(nodes[0]) }
 }
 
 /// Returns whether the first and the last node of `range` have their partners outside of it.
 fn needs_neighbours(range: &Range<usize>, width: usize) -> (bool, bool) {
-    (range.start % 2 == 1, range.end % 2 == 1 && range.end < width)
+    let starts_with_right_child = range.start % 2 == 1;
+    let ends_with_left_child = range.end % 2 == 1;
+    // The last node of a level may have no partner.
+    (starts_with_right_child, ends_with_left_child && range.end < width)
 }
 
 fn parents(nodes: &[Digest]) -> Vec<Digest> {

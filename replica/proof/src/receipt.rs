@@ -150,12 +150,15 @@ impl Receipt {
         if statement.epoch != configuration.epoch() {
             return Err(ProofError::Epoch { found: statement.epoch, expected: configuration.epoch() });
         }
+
+        // A receipt has f+1 signatures or those of a quorum. Their number says which it claims to be.
         let needed = match signatures.len() {
             found if planted!("one-statement-suffices") => found,
             found if found > configuration.liars_max() + 1 => configuration.quorum(),
             _ => configuration.liars_max() + 1,
         };
         Signature::check_list(signatures, needed, configuration)?;
+
         let leaves = (*offset as usize..).zip(replies).map(|(index, reply)| reply.leaf(*frame, index)).collect();
         let root = merkle::root_of(leaves, *position as usize, statement.reply_count as usize, path);
         if root == Some(statement.replies) || planted!("path-unchecked") { Ok(()) } else { Err(ProofError::Replies) }
@@ -206,7 +209,9 @@ pub struct Replies {
 impl Replies {
     /// Pairs the requests of a block's frames with their outcomes.
     pub fn new(frames: &[Frame], outcomes: &[Outcome]) -> Self {
-        let (mut ranges, mut replies, mut leaves) = (Vec::new(), Vec::new(), Vec::new());
+        let mut ranges = Vec::new();
+        let mut replies = Vec::new();
+        let mut leaves = Vec::new();
         for frame in frames {
             let start = replies.len();
             for (index, (request, outcome)) in frame.requests().iter().zip(&outcomes[start..]).enumerate() {
@@ -228,8 +233,9 @@ impl Replies {
     /// Returns the indices of the marked requests within the frame at `index`.
     pub fn recalled(&self, index: usize) -> Vec<u32> {
         let (_, range) = &self.frames[index];
-        let from_start = &self.recalled[self.recalled.partition_point(|it| *it < range.start)..];
-        from_start.iter().take_while(|it| **it < range.end).map(|it| (it - range.start) as u32).collect()
+        let first = self.recalled.partition_point(|reply| *reply < range.start);
+        let in_frame = self.recalled[first..].iter().take_while(|reply| **reply < range.end);
+        in_frame.map(|reply| (reply - range.start) as u32).collect()
     }
 
     /// Returns the statement for `block`, after which the execution digest is `execution`.
@@ -252,7 +258,9 @@ impl Replies {
     /// Returns the receipts for frame number `index` of the block. There are several if its replies are large.
     pub fn receipts(&self, index: usize, statement: Statement, signatures: &[Signature]) -> Vec<Receipt> {
         let (frame, range) = &self.frames[index];
-        let (mut receipts, mut start, mut bytes) = (Vec::new(), range.start, 0);
+        let mut receipts = Vec::new();
+        let mut start = range.start;
+        let mut bytes = 0;
         for end in range.start + 1..=range.end {
             bytes += self.replies[end - 1].bytes();
             if bytes >= RECEIPT_BYTES_TARGET || end == range.end {
@@ -265,7 +273,8 @@ impl Replies {
                     replies: self.replies[start..end].to_vec(),
                     path: self.tree.path(start..end),
                 });
-                (start, bytes) = (end, 0);
+                start = end;
+                bytes = 0;
             }
         }
         receipts

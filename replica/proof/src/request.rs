@@ -97,9 +97,8 @@ impl<B: ByteString> Request<B> {
         }
         let mut reader = Reader::new(bytes);
         let sized = |reader: &mut Reader<B>, sizes: std::ops::RangeInclusive<usize>, what| {
-            Some(reader.bytes(what)?)
-                .filter(|bytes| sizes.contains(&bytes.len()))
-                .ok_or(DecodeError::OutOfRange { what })
+            let bytes = reader.bytes(what)?;
+            if sizes.contains(&bytes.len()) { Ok(bytes) } else { Err(DecodeError::OutOfRange { what }) }
         };
         let request = match reader.u8("request")? {
             KEYED => Request::Keyed {
@@ -122,7 +121,8 @@ impl<B: ByteString> Request<B> {
             REPORT_CAPACITY => Request::ReportCapacity(Capacity::read(&mut reader)?),
             tag => return Err(DecodeError::UnknownTag { what: "request", tag }),
         };
-        reader.finish("request").map(|()| request)
+        reader.finish("request")?;
+        Ok(request)
     }
 
     /// Returns true if only the admin key may sign this request.
@@ -158,7 +158,8 @@ impl Encoding for EventPage {
     }
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (compacted, last) = (reader.u64("compacted event")?, reader.u64("last event")?);
+        let compacted = reader.u64("compacted event")?;
+        let last = reader.u64("last event")?;
         let events = reader.list(usize::MAX, "events", |reader| {
             let sequence = reader.u64("event number")?;
             let topic = String::from_utf8(reader.bytes("topic")?.into());
@@ -192,7 +193,8 @@ pub fn decode_machine_status(reply: Bytes) -> Result<MachineStatus, DecodeError>
         timers: reader.u64("timers")?,
         idempotency_keys: reader.u64("idempotency keys")?,
     };
-    reader.finish("machine status").map(|()| status)
+    reader.finish("machine status")?;
+    Ok(status)
 }
 
 /// Decodes the reply to [`Request::ClientKeys`], which is the concatenation of the keys in ascending order.

@@ -35,7 +35,8 @@ pub trait Encoding: Sized {
     fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let value = Self::read(&mut reader)?;
-        reader.finish("signed data").map(|()| value)
+        reader.finish("signed data")?;
+        Ok(value)
     }
 }
 
@@ -56,10 +57,15 @@ impl PublicKey {
     /// No voter of `configuration` has it.
     pub fn voter_in(&self, configuration: &Configuration) -> Result<Slot, ProofError> {
         let replica = self.replica_id();
-        let slot = configuration.voters().iter().find(|(_, voter)| **voter == replica).map(|(slot, _)| *slot);
-        let removed = || configuration.removed().iter().find(|(_, id)| **id == replica).map(|(slot, _)| *slot);
-        let slot = slot.or_else(|| planted!("removed-key-counted").then(removed).flatten());
-        slot.ok_or(ProofError::NotVoter { replica, epoch: configuration.epoch() })
+        if let Some((slot, _)) = configuration.voters().iter().find(|(_, voter)| **voter == replica) {
+            return Ok(*slot);
+        }
+        if planted!("removed-key-counted")
+            && let Some((slot, _)) = configuration.removed().iter().find(|(_, removed)| **removed == replica)
+        {
+            return Ok(*slot);
+        }
+        Err(ProofError::NotVoter { replica, epoch: configuration.epoch() })
     }
 }
 
@@ -203,7 +209,9 @@ pub fn verify_all<T: Signed>(
     values: Vec<T>,
 ) -> Vec<Result<Verified<T>, ProofError>> {
     let mut checks = Vec::new();
-    values.iter().for_each(|value| value.collect_checks(service, &mut checks));
+    for value in &values {
+        value.collect_checks(service, &mut checks);
+    }
     let all_valid = verifier.are_valid(&checks);
     let decide = |value| if all_valid { Ok(Verified(value)) } else { verify(service, verifier, value) };
     values.into_iter().map(decide).collect()

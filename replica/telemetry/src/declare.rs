@@ -73,7 +73,10 @@ impl Rows {
 
 impl EncodeMetric for Rows {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(labels, value)| value.encode(encoder.encode_family(labels)?))
+        for (labels, value) in &self.0 {
+            value.encode(encoder.encode_family(labels)?)?;
+        }
+        Ok(())
     }
 
     fn metric_type(&self) -> MetricType {

@@ -40,12 +40,13 @@ fn shape(page: &str) -> String {
 }
 
 fn without_value(line: &str) -> String {
-    match line.rsplit_once(' ') {
-        Some((sample, _)) if !line.starts_with('#') => match sample.split_once("{version=\"") {
-            Some((name, _)) => format!("{name}{{version=\"0\"}} 0"),
-            None => format!("{sample} 0"),
-        },
-        Some(_) | None => line.to_owned(),
+    if line.starts_with('#') {
+        return line.to_owned();
+    }
+    let Some((sample, _value)) = line.rsplit_once(' ') else { return line.to_owned() };
+    match sample.split_once("{version=\"") {
+        Some((name, _)) => format!("{name}{{version=\"0\"}} 0"),
+        None => format!("{sample} 0"),
     }
 }
 

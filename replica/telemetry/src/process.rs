@@ -29,7 +29,8 @@ impl Sample {
             LimitValue::Value(limit) => Some(limit),
             LimitValue::Unlimited => None,
         };
-        let (stat, open_fds) = (myself.stat()?, myself.fd_count()?);
+        let stat = myself.stat()?;
+        let open_fds = myself.fd_count()?;
         Ok(Sample { stat, open_fds, max_fds, boot_seconds: procfs::boot_time_secs()? })
     }
 }

@@ -29,8 +29,12 @@ pub struct Seat {
 impl Seat {
     /// Creates a seat that holds this permit.
     pub fn new(permit: OwnedSemaphorePermit) -> Arc<Self> {
-        let (pinned, ended, connection) = Default::default();
-        Arc::new(Seat { permit: Mutex::new(Some(permit)), pinned, ended, connection })
+        Arc::new(Seat {
+            permit: Mutex::new(Some(permit)),
+            pinned: AtomicBool::new(false),
+            ended: AtomicBool::new(false),
+            connection: AtomicWaker::new(),
+        })
     }
 
     /// Protects the connection from being displaced.
@@ -89,12 +93,17 @@ impl Seats {
     pub async fn take(&mut self) -> Option<Arc<Seat>> {
         self.taken.retain(|seat| !seat.is_pinned() && !seat.has_ended());
         if self.permits.available_permits() == 0 {
+            // One connection is closed in any case: the oldest one, or the new one if none can be displaced.
             self.closed.inc();
             let oldest = self.taken.pop_front()?;
             oldest.ended.store(true, Ordering::Relaxed);
             oldest.connection.wake();
         }
-        let seat = Seat::new(timeout(DISPLACE_TIMEOUT, Arc::clone(&self.permits).acquire_owned()).await.ok()?.ok()?);
+
+        // A displaced connection returns its permit only when it has closed.
+        let acquire = Arc::clone(&self.permits).acquire_owned();
+        let Ok(Ok(permit)) = timeout(DISPLACE_TIMEOUT, acquire).await else { return None };
+        let seat = Seat::new(permit);
         self.taken.push_back(Arc::clone(&seat));
         Some(seat)
     }

@@ -73,8 +73,10 @@ impl Server {
 
     /// Serves requests until the process exits.
     pub async fn serve(self, registry: Registry) {
-        let (Server { readiness, listener, http }, registry) = (self, Arc::new(registry));
-        match http.serve(listener, move |request, _| ready(respond(&request, &registry, &readiness))).await {}
+        let Server { readiness, listener, http } = self;
+        let registry = Arc::new(registry);
+        let never = http.serve(listener, move |request, _| ready(respond(&request, &registry, &readiness))).await;
+        match never {}
     }
 }
 

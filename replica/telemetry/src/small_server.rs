@@ -57,14 +57,18 @@ impl SmallServer {
         F: Future<Output = http::Result<Response<B>>> + Send + 'static,
         B: Body<Data: Send, Error: Error + Send + Sync> + Send + 'static,
     {
-        let (mut seats, mut connections) = (Seats::new(self.connections_max, Counter::default()), JoinSet::new());
+        let mut seats = Seats::new(self.connections_max, Counter::default());
+        let mut connections = JoinSet::new();
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).keep_alive(self.lifetime.is_none());
         loop {
             let (stream, _) = accept(&listener).await;
+            // The set keeps the result of each finished task until it is taken.
             while connections.try_join_next().is_some() {}
             let Some(seat) = seats.take().await else { continue };
-            let (respond, own_seat) = (respond.clone(), Arc::clone(&seat));
+
+            let respond = respond.clone();
+            let own_seat = Arc::clone(&seat);
             let service = service_fn(move |request| respond(request, Arc::clone(&own_seat)));
             let connection = builder.serve_connection(TokioIo::new(stream), service);
             connections.spawn(async move {

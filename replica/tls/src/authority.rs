@@ -152,7 +152,9 @@ impl Authority {
 
     fn sign(&self, mut params: CertificateParams, subject: &KeyPair) -> Result<String, TlsError> {
         params.use_authority_key_identifier_extension = true;
-        Ok(params.signed_by(subject, &Issuer::new(self.params(), &self.key)).map_err(failed)?.pem())
+        let issuer = Issuer::new(self.params(), &self.key);
+        let certificate = params.signed_by(subject, &issuer).map_err(failed)?;
+        Ok(certificate.pem())
     }
 
     fn params(&self) -> CertificateParams {

@@ -56,7 +56,8 @@ impl Certificates {
     /// # Errors
     /// As for [`Self::replace`], or a file cannot be read.
     pub fn reload(&self) -> Result<bool, TlsError> {
-        self.directory().map_or(Ok(false), |directory| self.replace(read_settled(directory)?))
+        let Some(directory) = self.directory() else { return Ok(false) };
+        self.replace(read_settled(directory)?)
     }
 
     /// Uses `pem` from now on, and returns true if it differs from what was in use.
@@ -67,7 +68,8 @@ impl Certificates {
         if self.lock().0 == pem {
             return Ok(false);
         }
-        let (old, new) = (self.current(), usable(&pem)?);
+        let old = self.current();
+        let new = usable(&pem)?;
         let holder = |material: &Material| {
             let identity = material.identity();
             (identity.service.clone(), identity.principal == Principal::Replica)
@@ -95,7 +97,8 @@ fn usable(pem: &Pem) -> Result<Arc<Material>, TlsError> {
 
 /// Reads the files twice. The kubelet replaces them together, but that may happen between two of the first reads.
 fn read_settled(directory: &Path) -> Result<Pem, TlsError> {
-    let (first, second) = (Pem::read(directory)?, Pem::read(directory)?);
+    let first = Pem::read(directory)?;
+    let second = Pem::read(directory)?;
     if first == second { Ok(first) } else { Pem::read(directory) }
 }
 

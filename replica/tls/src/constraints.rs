@@ -25,8 +25,10 @@ struct Subtrees {
 impl Constraints {
     /// Splits the contents of a name constraints extension. The second part is the extension that remains for webpki.
     pub fn split(extension: &[u8]) -> Result<(Self, Vec<u8>)> {
-        let (mut own, mut remainder) = (Constraints::default(), Vec::new());
+        let mut own = Constraints::default();
+        let mut remainder = Vec::new();
         for list in elements(extension)? {
+            // The list with the tag 0 holds the permitted subtrees.
             let subtrees = if context_number(&list) == Some(0) { &mut own.permitted } else { &mut own.excluded };
             let mut others = Vec::new();
             for subtree in elements(list.value())? {
@@ -35,6 +37,7 @@ impl Constraints {
                 match base {
                     Name::Uri(host) => subtrees.uri_hosts.push(host.to_ascii_lowercase()),
                     Name::Directory(name) => {
+                        // This only checks that the name is well-formed.
                         directory_name(name)?;
                         subtrees.directories.push(name.to_vec());
                     }
@@ -50,8 +53,9 @@ impl Constraints {
 
     /// Returns true if a CA certificate has such constraints.
     pub fn are_in(certificate: &Fields<'_>) -> bool {
-        let extension = certificate.extension(NAME_CONSTRAINTS).ok().flatten();
-        extension.is_some_and(|extension| Self::split(extension).is_ok_and(|(own, _)| !own.is_empty()))
+        let Ok(Some(extension)) = certificate.extension(NAME_CONSTRAINTS) else { return false };
+        let Ok((own, _)) = Self::split(extension) else { return false };
+        !own.is_empty()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -61,19 +65,26 @@ impl Constraints {
     /// Returns true if the constraints allow all names in a certificate.
     pub fn allow(&self, certificate: &[u8]) -> bool {
         let Ok(fields) = Fields::parse(certificate) else { return false };
-        let Ok(names) = fields.names() else { return false };
-        let subject = (!fields.subject.is_empty()).then_some(Name::Directory(fields.subject));
-        let (permitted, excluded) = (&self.permitted, &self.excluded);
-        names.into_iter().chain(subject).all(|name| match name {
+        let Ok(mut names) = fields.names() else { return false };
+        if !fields.subject.is_empty() {
+            names.push(Name::Directory(fields.subject));
+        }
+        names.into_iter().all(|name| self.allow_name(name))
+    }
+
+    fn allow_name(&self, name: Name<'_>) -> bool {
+        let Constraints { permitted, excluded } = self;
+        match name {
             Name::Uri(uri) => {
                 allows(&permitted.uri_hosts, &excluded.uri_hosts, uri_host(uri), |host, base| is_in_domain(host, base))
             }
             Name::Directory(name) => {
-                let is_below = |name: &Vec<_>, base: &Vec<u8>| normalized(base).is_some_and(|it| name.starts_with(&it));
+                let is_below =
+                    |name: &Vec<_>, base: &Vec<u8>| normalized(base).is_some_and(|base| name.starts_with(&base));
                 allows(&permitted.directories, &excluded.directories, normalized(name), is_below)
             }
             _ => true,
-        })
+        }
     }
 }
 
@@ -86,10 +97,15 @@ fn allows<B, N>(permitted: &[B], excluded: &[B], name: Option<N>, is_within: imp
 
 /// Returns the host of a URI in lower case, if it is a plain domain name.
 fn uri_host(uri: &str) -> Option<String> {
-    let authority = uri.split_once(':')?.1.strip_prefix("//")?.split(['/', '?', '#']).next()?;
-    let host = authority.rsplit('@').next()?.split(':').next()?;
-    let is_label = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
-    host.split('.').all(is_label).then(|| host.to_ascii_lowercase())
+    // A URI has the form scheme://user@host:port/path?query#fragment.
+    let (_scheme, rest) = uri.split_once(':')?;
+    let authority = rest.strip_prefix("//")?.split(['/', '?', '#']).next()?;
+    let host_and_port = authority.rsplit('@').next()?;
+    let host = host_and_port.split(':').next()?;
+
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_allowed);
+    if host.split('.').all(is_label) { Some(host.to_ascii_lowercase()) } else { None }
 }
 
 /// A base with a leading period stands for its subdomains, an empty one for all hosts, and any other for one host.
@@ -104,13 +120,17 @@ type Component = Vec<(Vec<u8>, Vec<u8>)>;
 fn normalized(name: &[u8]) -> Option<Vec<Component>> {
     let attribute = |(oid, value): Attribute<'_>| {
         let text = text(value).or_else(|| String::from_utf8(value.value().to_vec()).ok());
-        let folded = text.map(|text| text.to_lowercase().split_whitespace().collect::<Vec<_>>().join(" "));
-        (oid.to_vec(), folded.map_or_else(|| value.value().to_vec(), String::into_bytes))
+        let folded = match text {
+            Some(text) => text.to_lowercase().split_whitespace().collect::<Vec<_>>().join(" ").into_bytes(),
+            None => value.value().to_vec(),
+        };
+        (oid.to_vec(), folded)
     };
     let component = |attributes: Vec<Attribute<'_>>| {
         let mut component: Component = attributes.into_iter().map(attribute).collect();
         component.sort();
         component
     };
-    Some(directory_name(name).ok()?.into_iter().map(component).collect())
+    let components = directory_name(name).ok()?;
+    Some(components.into_iter().map(component).collect())
 }

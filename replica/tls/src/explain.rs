@@ -66,7 +66,10 @@ pub(crate) fn tls_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> Opt
         }
         // `io::Error::source` skips the error that it wraps.
         let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        cause = wrapped.map(|wrapped| wrapped as _).or_else(|| error.source());
+        cause = match wrapped {
+            Some(wrapped) => Some(wrapped),
+            None => error.source(),
+        };
     }
     None
 }
@@ -88,7 +91,7 @@ pub fn explain_certificate(error: &Error, trusted: &str) -> String {
         }
         E::UnsupportedSignatureAlgorithmForPublicKeyContext { public_key_algorithm_id: key, .. } => {
             let supported = [alg_id::ECDSA_P256, alg_id::ECDSA_P384, alg_id::ED25519, alg_id::RSA_ENCRYPTION];
-            if supported.iter().any(|it| **it == **key) {
+            if supported.iter().any(|algorithm| **algorithm == **key) {
                 changed_key(trusted)
             } else {
                 unsupported(format!("a key that uses {}", name(key)))

@@ -25,14 +25,20 @@ impl<'a> Fields<'a> {
     pub fn parse(der: &'a [u8]) -> Result<Self> {
         let certificate = AnyRef::from_der(der)?;
         certificate.tag().assert_eq(Tag::Sequence)?;
-        let [signed, _, _] = elements(certificate.value())?[..] else { return Err(ErrorKind::Failed.into()) };
+        let [signed, _algorithm, _signature] = elements(certificate.value())?[..] else {
+            return Err(ErrorKind::Failed.into());
+        };
         let mut fields = elements(signed.value())?;
+
+        // The extensions have the tag 3. Without the tagged fields, which are optional, the rest has a fixed order.
         let extensions = match fields.iter().find(|field| context_number(field) == Some(3)) {
             Some(field) => elements(AnyRef::from_der(field.value())?.value())?,
             None => Vec::new(),
         };
         fields.retain(|field| context_number(field).is_none());
-        let [_, algorithm, _, validity, subject, key] = fields[..] else { return Err(ErrorKind::Failed.into()) };
+        let [_serial, algorithm, _issuer, validity, subject, key] = fields[..] else {
+            return Err(ErrorKind::Failed.into());
+        };
         let [key_algorithm, _] = elements(key.value())?[..] else { return Err(ErrorKind::Failed.into()) };
         Ok(Fields {
             signature_algorithm: algorithm.value(),
@@ -47,19 +53,23 @@ impl<'a> Fields<'a> {
     pub fn extension(&self, oid: &[u8]) -> Result<Option<&'a [u8]>> {
         let mut found = None;
         for extension in &self.extensions {
-            if let [id, .., value] = elements(extension.value())?[..]
-                && id.value() == oid
-                && found.replace(AnyRef::from_der(value.value())?.value()).is_some()
-            {
+            let [id, .., value] = elements(extension.value())?[..] else { continue };
+            if id.value() != oid {
+                continue;
+            }
+            let contents = AnyRef::from_der(value.value())?.value();
+            if found.is_some() {
                 return Err(ErrorKind::Failed.into());
             }
+            found = Some(contents);
         }
         Ok(found)
     }
 
     /// Returns the subject alternative names.
     pub fn names(&self) -> Result<Vec<Name<'a>>> {
-        elements(self.extension(SUBJECT_ALT_NAME)?.unwrap_or_default())?.into_iter().map(Name::parse).collect()
+        let extension = self.extension(SUBJECT_ALT_NAME)?.unwrap_or_default();
+        elements(extension)?.into_iter().map(Name::parse).collect()
     }
 
     /// Returns the last common name of the subject, which is the most specific one, or an empty string.
@@ -100,7 +110,12 @@ pub(crate) fn directory_name(name: &[u8]) -> Result<Vec<Vec<Attribute<'_>>>> {
         let [oid, value] = elements(pair.value())?[..] else { return Err(ErrorKind::Failed.into()) };
         Ok((oid.value(), value))
     }
-    elements(name)?.into_iter().map(|set| elements(set.value())?.into_iter().map(attribute).collect()).collect()
+    let mut components = Vec::new();
+    for set in elements(name)? {
+        let attributes = elements(set.value())?.into_iter().map(attribute).collect::<Result<_>>()?;
+        components.push(attributes);
+    }
+    Ok(components)
 }
 
 /// Decodes the value of an attribute, if it is a directory string.
@@ -110,7 +125,8 @@ pub(crate) fn text(value: AnyRef<'_>) -> Option<String> {
 
 /// Splits the contents of a sequence or a set.
 pub(crate) fn elements(contents: &[u8]) -> Result<Vec<AnyRef<'_>>> {
-    let (mut reader, mut elements) = (SliceReader::new(contents)?, Vec::new());
+    let mut reader = SliceReader::new(contents)?;
+    let mut elements = Vec::new();
     while !reader.is_finished() {
         elements.push(AnyRef::decode(&mut reader)?);
     }

@@ -206,7 +206,8 @@ impl fmt::Display for Identity {
         let Principal::Client(grant) = &self.principal else { return f.write_str(REPLICA) };
         write!(f, "{}", grant.role)?;
         for (index, prefix) in grant.prefixes.iter().enumerate() {
-            write!(f, "{}prefix={}", if index == 0 { '?' } else { '&' }, percent_encode(prefix, ESCAPED))?;
+            let separator = if index == 0 { '?' } else { '&' };
+            write!(f, "{separator}prefix={}", percent_encode(prefix, ESCAPED))?;
         }
         Ok(())
     }
@@ -217,12 +218,20 @@ impl FromStr for Identity {
 
     fn from_str(uri: &str) -> Result<Self, IdentityError> {
         let malformed = || IdentityError::Form(uri.to_owned());
-        let rest = uri.strip_prefix(SCHEME).filter(|rest| !rest.contains('#')).ok_or_else(malformed)?;
-        let (path, query) = rest.split_once('?').map_or((rest, None), |(path, query)| (path, Some(query)));
+        let rest = uri.strip_prefix(SCHEME).ok_or_else(malformed)?;
+        if rest.contains('#') {
+            return Err(malformed());
+        }
+        let (path, query) = match rest.split_once('?') {
+            Some((path, query)) => (path, Some(query)),
+            None => (rest, None),
+        };
         let [namespace, name, role] = path.split('/').collect::<Vec<_>>()[..] else { return Err(malformed()) };
         let service = ServiceName::new(namespace, name)?;
-        let parameters = query.into_iter().flat_map(|query| query.split('&'));
-        let prefixes = parameters.map(parse_prefix).collect::<Result<Vec<_>, _>>()?;
+        let prefixes: Vec<Vec<u8>> = match query {
+            Some(query) => query.split('&').map(parse_prefix).collect::<Result<_, _>>()?,
+            None => Vec::new(),
+        };
         match role {
             REPLICA if prefixes.is_empty() => Ok(Identity::replica(service)),
             REPLICA => Err(IdentityError::Unlimited),

@@ -108,8 +108,10 @@ pub(crate) fn parse_certificates(file: &'static str, pem: &[u8]) -> Result<Vec<C
 /// Converts UTF-16, which Windows tools write, to UTF-8, and removes byte order marks. A bundle that was concatenated
 /// from several files can have one before each certificate.
 pub(crate) fn plain_text(pem: &[u8]) -> Vec<u8> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&pem.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
+    let utf16 = |decode_unit: fn([u8; 2]) -> u16| {
+        let (pairs, _) = pem.as_chunks();
+        let units: Vec<u16> = pairs.iter().copied().map(decode_unit).collect();
+        String::from_utf16_lossy(&units)
     };
     let text = match pem {
         [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),

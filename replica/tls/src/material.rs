@@ -160,6 +160,8 @@ impl Material {
             }
             .into());
         }
+
+        // The CA may be unknown here, so only the errors that are about the certificate itself count.
         let Err(error) = self.verify_caller(Port::Clients, &self.chain[..1], now) else { return Ok(()) };
         let is_own_fault =
             matches!(error, rustls::Error::InvalidCertificate(CertificateError::InvalidPurposeContext { .. }))
@@ -192,8 +194,9 @@ impl Material {
     pub fn issuers_expiry(&self, now: SystemTime) -> Option<SystemTime> {
         let expiry = |der: &CertificateDer<'_>| CertificateInfo::from_der(der).ok().map(|info| info.not_after);
         let roots = self.any_holder.roots.issuers_of(&self.chain, unix_time(now));
-        let root = roots.into_iter().filter_map(expiry).max()?;
-        self.chain[1..].iter().filter_map(expiry).chain([root]).min()
+        let root_expiry = roots.into_iter().filter_map(expiry).max()?;
+        let intermediate_expiries = self.chain[1..].iter().filter_map(expiry);
+        intermediate_expiries.chain([root_expiry]).min()
     }
 
     /// Returns true if a caller's chain leads to the same trusted CA as the replica's own.

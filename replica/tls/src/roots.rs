@@ -46,21 +46,25 @@ impl Roots {
         for (index, certificate) in certificates.iter().enumerate() {
             let malformed = || invalid(format!("its certificate number {} is malformed", index + 1));
             let mut anchor = webpki::anchor_from_trusted_cert(certificate).map_err(|_| malformed())?.to_owned();
+            // The anchor keeps only the constraints that webpki can check.
             let mut constraints = Constraints::default();
             if let Some(Ok((own, remainder))) = anchor.name_constraints.as_deref().map(Constraints::split) {
-                (constraints, anchor.name_constraints) = (own, (!remainder.is_empty()).then(|| remainder.into()));
+                constraints = own;
+                anchor.name_constraints = if remainder.is_empty() { None } else { Some(remainder.into()) };
             }
             match stores.iter_mut().find(|(other, _)| *other == constraints) {
                 Some((_, store)) => store.roots.push(anchor),
                 None => stores.push((constraints, RootCertStore { roots: vec![anchor] })),
             }
         }
-        let group = |(constraints, store)| {
+
+        let mut groups = Vec::new();
+        for (constraints, store) in stores {
             let store = Arc::new(store);
-            let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&store), Arc::clone(provider)).build();
-            Ok(Group { constraints, store, clients: clients.map_err(|error| invalid(error.to_string()))? })
-        };
-        let groups = stores.into_iter().map(group).collect::<Result<_, TlsError>>()?;
+            let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&store), Arc::clone(provider));
+            let clients = builder.build().map_err(|error| invalid(error.to_string()))?;
+            groups.push(Group { constraints, store, clients });
+        }
         Ok(Roots { certificates, groups, algorithms: provider.signature_verification_algorithms })
     }
 
@@ -91,7 +95,8 @@ impl Roots {
         let vouches = |trusted: &CertificateDer<'_>| {
             let (leaf, intermediates) = client.split_first()?;
             let anchor = TrustAnchor { name_constraints: None, ..webpki::anchor_from_trusted_cert(trusted).ok()? };
-            let (leaf, usage) = (webpki::EndEntityCert::try_from(leaf).ok()?, webpki::KeyUsage::client_auth());
+            let leaf = webpki::EndEntityCert::try_from(leaf).ok()?;
+            let usage = webpki::KeyUsage::client_auth();
             leaf.verify_for_usage(self.algorithms.all, &[anchor], intermediates, now, usage, None, None).ok().map(drop)
         };
         self.issuers_of(server, now).into_iter().any(|trusted| vouches(trusted).is_some())
@@ -110,7 +115,8 @@ impl Roots {
             let verify = |intermediates: &[CertificateDer<'_>]| match usage {
                 Usage::Client => group.clients.verify_client_cert(leaf, intermediates, now).map(drop),
                 Usage::Server => {
-                    let (leaf, algorithms) = (ParsedCertificate::try_from(leaf)?, self.algorithms.all);
+                    let leaf = ParsedCertificate::try_from(leaf)?;
+                    let algorithms = self.algorithms.all;
                     verify_server_cert_signed_by_trust_anchor(&leaf, &group.store, intermediates, now, algorithms)
                 }
             };
@@ -125,6 +131,7 @@ impl Roots {
                     }
                     failure = refused(webpki::Error::NameConstraintViolation);
                 }
+                // Any other error says more than "unknown issuer", which every unrelated group reports.
                 Err(error) if failure == CertificateError::UnknownIssuer.into() => failure = error,
                 Err(_) => {}
             }
@@ -138,7 +145,10 @@ impl Roots {
             return error;
         }
         let untrusted = intermediates.iter().filter(|certificate| !self.contains(certificate));
-        let constrained = untrusted.filter_map(|it| Fields::parse(it).ok()).find(Constraints::are_in);
-        constrained.map_or(error, |it| refused(ConstrainedIntermediate(it.common_name())))
+        let mut parsed = untrusted.filter_map(|certificate| Fields::parse(certificate).ok());
+        match parsed.find(Constraints::are_in) {
+            Some(constrained) => refused(ConstrainedIntermediate(constrained.common_name())),
+            None => error,
+        }
     }
 }

@@ -114,18 +114,20 @@ impl ServerCertVerifier for ServerTrust {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let unknown = || Error::from(CertificateError::UnknownIssuer);
-        let chain = match &self.own {
+        let verified_by_own = match &self.own {
             Some(roots) if roots.contains(leaf) => check_trusted(leaf, now),
             Some(roots) => roots.verify(Usage::Server, leaf, intermediates, now),
             None => Err(unknown()),
         };
-        let Err(own) = chain else {
+        let Err(own_error) = verified_by_own else {
             verify_server_name(&ParsedCertificate::try_from(leaf)?, host)?;
             return Ok(ServerCertVerified::assertion());
         };
-        let Some(system) = self.system_verifier() else { return Err(own) };
+
+        let Some(system) = self.system_verifier() else { return Err(own_error) };
         let verified = system.verify_server_cert(leaf, intermediates, host, ocsp_response, now);
-        verified.map_err(|error| if own == unknown() { error } else { own })
+        // If the own CAs know the issuer, their error is the more precise one.
+        verified.map_err(|system_error| if own_error == unknown() { system_error } else { own_error })
     }
 
     verify_signatures!();
@@ -135,16 +137,19 @@ impl ServerCertVerifier for ServerTrust {
 fn check_trusted(certificate: &[u8], time: UnixTime) -> Result<(), Error> {
     let malformed = |_| CertificateError::BadEncoding;
     let fields = Fields::parse(certificate).map_err(malformed)?;
-    let [not_before, not_after] = [fields.validity.not_before, fields.validity.not_after]
-        .map(|limit| UnixTime::since_unix_epoch(limit.to_unix_duration()));
+    let not_before = UnixTime::since_unix_epoch(fields.validity.not_before.to_unix_duration());
+    let not_after = UnixTime::since_unix_epoch(fields.validity.not_after.to_unix_duration());
     if time < not_before {
         return Err(CertificateError::NotValidYetContext { time, not_before }.into());
     }
     if time > not_after {
         return Err(CertificateError::ExpiredContext { time, not_after }.into());
     }
-    let usages = fields.extension(EXTENDED_KEY_USAGE).and_then(|it| it.map(elements).transpose()).map_err(malformed)?;
-    if usages.is_some_and(|usages| usages.iter().all(|usage| usage.value() != SERVER_AUTH)) {
+
+    // A certificate without this extension may be used for anything.
+    let Some(extension) = fields.extension(EXTENDED_KEY_USAGE).map_err(malformed)? else { return Ok(()) };
+    let usages = elements(extension).map_err(malformed)?;
+    if usages.iter().all(|usage| usage.value() != SERVER_AUTH) {
         let required = ExtendedKeyPurpose::ServerAuth;
         return Err(CertificateError::InvalidPurposeContext { required, presented: Vec::new() }.into());
     }

@@ -56,9 +56,11 @@ impl Verifier {
         self.holder(leaf)
     }
 
+    /// Returns the identity in a certificate, if this connection accepts it.
     fn holder(&self, leaf: &CertificateDer<'_>) -> Result<Identity, Error> {
         let found = CertificateInfo::from_der(leaf).and_then(|info| info.identity()).map_err(refused)?;
-        if found.service == self.service && (found.principal == Principal::Replica || !self.needs_replica) {
+        let is_accepted_principal = found.principal == Principal::Replica || !self.needs_replica;
+        if found.service == self.service && is_accepted_principal {
             return Ok(found);
         }
         Err(refused(WrongHolder { found, service: self.service.clone(), needs_replica: self.needs_replica }))
