@@ -46,18 +46,21 @@ pub async fn run(args: BootstrapArgs) -> Result<(), CliError> {
     let rows = replicas(&args.service).await?;
     let file = args.directory.join(Credentials::GENESIS_FILE);
     let genesis = if file.exists() { trust::read_any(&file)? } else { record(&args, &rows, &file)? };
-    if let Some(stranger) = rows.iter().find(|row| row.replica.is_none_or(|id| !genesis.voters.contains(&id))) {
+    let is_voter = |row: &Row| row.replica.is_some_and(|id| genesis.voters.contains(&id));
+    if let Some(non_voter) = rows.iter().find(|row| !is_voter(row)) {
         return Err(CliError::Usage(format!(
             "{} is not a voter of the genesis in {}; use another directory for another service",
-            stranger.address,
+            non_voter.address,
             file.display()
         )));
     }
+
     for row in &rows {
         let admin = args.service.admin(&row.address, Some(&token)).map_err(CliError::failed)?;
         let sent = admin.with_timeout(args.service.timeout).genesis(&genesis).await;
         sent.map_err(|error| CliError::Failed(format!("{error}; fix that, and repeat this command")))?;
     }
+
     let Genesis { service, fault_model, machine, .. } = &genesis;
     args.output.output.print(
         format!("bootstrapped service {service} ({machine}, {fault_model}) on {} replicas", rows.len()).as_bytes(),
@@ -71,7 +74,8 @@ async fn replicas(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
     let deadline = Instant::now() + service.timeout;
     loop {
         let rows = query_all(service).await?;
-        let Some((row, error)) = rows.iter().find_map(|row| Some((row, row.response.as_ref().err()?))) else {
+        let first_failure = rows.iter().find_map(|row| Some((row, row.response.as_ref().err()?)));
+        let Some((row, error)) = first_failure else {
             return Ok(rows);
         };
         if row.is_tls_failure || Instant::now() >= deadline {
@@ -81,11 +85,13 @@ async fn replicas(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
     }
 }
 
+/// Asks each address for its status once. A replica that answers at several addresses gets one row.
 async fn query_all(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
     let (addresses, mut rows) = survey::resolve(service).await?;
     for address in addresses {
         let (row, _) = survey::query(service.routes.clone(), address, service.timeout.min(STATUS_TIMEOUT)).await;
-        if row.replica.is_none() || rows.iter().all(|other| other.replica != row.replica) {
+        let is_duplicate = row.replica.is_some() && rows.iter().any(|other| other.replica == row.replica);
+        if !is_duplicate {
             rows.push(row);
         }
     }
@@ -104,10 +110,12 @@ fn record(args: &BootstrapArgs, rows: &[Row], file: &Path) -> Result<Genesis, Cl
     if is_byzantine && args.machine == Genesis::ETCD {
         return Err(CliError::Usage(lockstep_api::rules::ETCD_CRASH_ONLY.1.to_owned()));
     }
+
     let fault_model = if is_byzantine { FaultModel::Byzantine } else { FaultModel::Crash };
     let voters = rows.iter().filter_map(|row| row.replica).collect();
     let mut genesis = unsealed_genesis(fault_model, voters, &args.machine, Genesis::SNAPSHOT_BYTES);
     genesis.validate().map_err(|error| CliError::Usage(format!("{error}; list all replicas in --endpoints")))?;
+
     keys::create_directory(&args.directory)?;
     if is_byzantine {
         genesis = keys::seal(genesis, &args.directory)?;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use clap::Args;
 use lockstep_client::{Client, ClientError, FailureCode, MachineError};
 use lockstep_types::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_BYTES_MAX};
-use serde_json::{Map, json};
+use serde_json::{Map, Value, json};
 
 use crate::CliError;
 use crate::commands::machine::failure_value;
@@ -68,20 +68,23 @@ impl RequestArgs {
         let bytes = input::bytes(file, REQUEST_BYTES_MAX).map_err(|error| {
             CliError::Usage(format!("failed to read the request from {}: {error}", input::name(file)))
         })?;
-        Ok(Bytes::copy_from_slice(if self.raw { &bytes } else { without_byte_order_mark(&bytes) }))
+        let request: &[u8] = if self.raw { &bytes } else { without_byte_order_mark(&bytes) };
+        Ok(Bytes::copy_from_slice(request))
     }
 }
 
 /// Removes the byte order mark of UTF-8 text, which JSON parsers reject.
 fn without_byte_order_mark(bytes: &[u8]) -> &[u8] {
-    std::str::from_utf8(bytes).ok().and_then(|text| text.strip_prefix('\u{feff}')).map_or(bytes, str::as_bytes)
+    let Ok(text) = std::str::from_utf8(bytes) else { return bytes };
+    text.strip_prefix('\u{feff}').unwrap_or(text).as_bytes()
 }
 
 fn idempotency_key(key: &str) -> Result<String, String> {
-    match (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_graphic()) {
-        true => Ok(key.to_owned()),
-        false => Err(format!("a key consists of 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters")),
+    let has_valid_length = (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len());
+    if !has_valid_length || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(format!("a key consists of 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters"));
     }
+    Ok(key.to_owned())
 }
 
 /// Executes a request and prints the reply.
@@ -89,12 +92,15 @@ fn idempotency_key(key: &str) -> Result<String, String> {
 /// # Errors
 /// Fails if the state machine fails the request, or the service does not respond.
 pub async fn call(CallArgs { request: args, idempotency_key }: CallArgs) -> Result<(), CliError> {
-    let (body, client) = (args.read()?, args.service.client()?);
+    let body = args.read()?;
+    let client = args.service.client()?;
     require_wasm(&args.service, "call", Access::Write).await?;
+    // Under `council propose`, the call goes into the proposal and is not sent.
     if let Some(draft) = args.service.draft() {
         draft.add(lockstep_types::Command::Plain { body }.encode());
         return Ok(());
     }
+
     let (client, receipt) = args.receipt.prepare(client)?;
     let (result, is_replayed) = match &idempotency_key {
         Some(key) => {
@@ -114,13 +120,15 @@ pub async fn call(CallArgs { request: args, idempotency_key }: CallArgs) -> Resu
 /// # Errors
 /// As for [`call`].
 pub async fn query(args: RequestArgs) -> Result<(), CliError> {
-    let (body, client) = (args.read()?, args.service.client()?);
+    let body = args.read()?;
+    let client = args.service.client()?;
     require_wasm(&args.service, "query", Access::Read).await?;
     let (client, receipt) = args.receipt.prepare(client)?;
     let result = client.machine().query(body).await;
     finish(client, receipt, &args, result, false).await
 }
 
+/// Prints the result, saves the receipt if the user asked for one, and closes the session.
 async fn finish(
     client: Client,
     receipt: PendingReceipt,
@@ -139,19 +147,25 @@ async fn finish(
 }
 
 fn print(output: Output, result: Result<Bytes, MachineError>, is_replayed: bool) -> Result<(), CliError> {
-    let marked =
-        |field| Map::from_iter([field].into_iter().chain(is_replayed.then(|| ("replayed".into(), json!(true)))));
+    let object_with = |field: (String, Value)| {
+        let mut object = Map::from_iter([field]);
+        if is_replayed {
+            object.insert("replayed".into(), json!(true));
+        }
+        object
+    };
     match result {
         Ok(reply) => {
-            let value = marked(text_or_hex("reply", &reply));
-            match io::stdout().is_terminal() {
-                true => output.print(text::lines(&reply).as_bytes(), &value),
-                false => output.print(&reply, &value),
+            let value = object_with(text_or_hex("reply", &reply));
+            if io::stdout().is_terminal() {
+                output.print(text::lines(&reply).as_bytes(), &value)
+            } else {
+                output.print(&reply, &value)
             }
         }
         Err(error) => {
             if let (MachineError::Failed(failure), Output::Json | Output::Yaml) = (&error, output) {
-                output.print(b"", &marked(("failure".into(), failure_value(failure))))?;
+                output.print(b"", &object_with(("failure".into(), failure_value(failure))))?;
             }
             Err(explain(error))
         }

@@ -107,11 +107,16 @@ fn issue(output: Output, args: &IssueArgs) -> Result<(), CliError> {
         return Err(CliError::Usage("--host needs --role replica".to_owned()));
     }
     certificates::check_replaceable(&args.directory, Some(&identity))?;
-    let (authority, now) = (certificates::read_usable_authority(&args.ca)?, SystemTime::now());
+
+    let authority = certificates::read_usable_authority(&args.ca)?;
+    let validity = Validity::starting(SystemTime::now(), args.lifetime);
     let name = args.caller.as_deref().unwrap_or(args.name.name());
-    let issued = authority.issue_named(name, &identity, &args.hosts, Validity::starting(now, args.lifetime));
-    let pem = certificates::files_of(issued.map_err(|error| CliError::Usage(error.to_string()))?, &authority);
+    let issued = authority
+        .issue_named(name, &identity, &args.hosts, validity)
+        .map_err(|error| CliError::Usage(error.to_string()))?;
+    let pem = certificates::files_of(issued, &authority);
     certificates::write_certificate(&args.directory, &pem)?;
+
     let chain = CertificateInfo::from_pem(CERTIFICATE_FILE, &pem.certificate).map_err(CliError::failed)?;
     print(output, &args.directory, Some(&identity), &chain[0])
 }
@@ -121,7 +126,10 @@ impl IssueArgs {
         match self.role.as_str() {
             REPLICA if self.prefixes.is_empty() => Ok(Identity::replica(self.name.clone())),
             REPLICA => Err(IdentityError::Unlimited),
-            role => Ok(Identity::client(self.name.clone(), Grant::new(role.parse::<Role>()?, self.prefixes.clone())?)),
+            role => {
+                let grant = Grant::new(role.parse::<Role>()?, self.prefixes.clone())?;
+                Ok(Identity::client(self.name.clone(), grant))
+            }
         }
     }
 }
@@ -132,8 +140,12 @@ fn print(
     identity: Option<&Identity>,
     info: &CertificateInfo,
 ) -> Result<(), CliError> {
-    let (directory, not_after) = (directory.display().to_string(), timestamp(info.not_after));
-    let what = identity.map_or_else(|| "a CA".to_owned(), |identity| format!("a certificate for {identity}"));
+    let directory = directory.display().to_string();
+    let not_after = timestamp(info.not_after);
+    let what = match identity {
+        Some(identity) => format!("a certificate for {identity}"),
+        None => "a CA".to_owned(),
+    };
     let text = format!("{directory} holds {what}, valid until {not_after}");
     let identity = identity.map(ToString::to_string);
     output.print(text.as_bytes(), &json!({"directory": directory, "identity": identity, "notAfter": not_after}))
@@ -146,13 +158,16 @@ pub fn timestamp(time: SystemTime) -> String {
 
 /// Parses the lifetime of a certificate.
 pub fn lifetime(text: &str) -> Result<Duration, String> {
-    let valid = |lifetime: &Duration| (Duration::from_secs(1)..=LIFETIME_MAX).contains(lifetime);
-    Some(duration(text)?).filter(valid).ok_or_else(|| format!("expected 1s to {}h", LIFETIME_MAX.as_secs() / 3600))
+    let lifetime = duration(text)?;
+    if !(Duration::from_secs(1)..=LIFETIME_MAX).contains(&lifetime) {
+        return Err(format!("expected 1s to {}h", LIFETIME_MAX.as_secs() / 3600));
+    }
+    Ok(lifetime)
 }
 
 fn common_name(text: &str) -> Result<String, &'static str> {
     let is_valid = (1..=64).contains(&text.chars().count()) && !text.contains(char::is_control);
-    is_valid.then(|| text.to_owned()).ok_or("expected 1 to 64 printable characters")
+    if is_valid { Ok(text.to_owned()) } else { Err("expected 1 to 64 printable characters") }
 }
 
 fn service_name(text: &str) -> Result<ServiceName, IdentityError> {

@@ -46,16 +46,21 @@ pub async fn run(args: DeliverArgs) -> Result<(), CliError> {
     if destinations.is_empty() {
         return Err(CliError::Usage(format!("{} has no destinations", args.destinations.display())));
     }
-    if let (Some(secret), None) = (destinations.iter().flat_map(|it| it.secrets()).next(), &args.secrets) {
+    if args.secrets.is_none()
+        && let Some(secret) = destinations.iter().flat_map(|destination| destination.secrets()).next()
+    {
         return Err(CliError::Usage(format!("a destination needs the Secret {secret}; pass --secrets")));
     }
-    let (outbox, secrets) = (args.service.outbox(Some(&args.token))?, args.secrets.unwrap_or_default());
+
+    let outbox = args.service.outbox(Some(&args.token))?;
+    let secrets = args.secrets.unwrap_or_default();
     let worker = Worker::new(outbox, &destinations, &secrets, log).map_err(CliError::Usage)?;
     let mut signals = Signals::new()?;
     if let Some(address) = args.metrics_listen {
         let failed =
             |error| CliError::Failed(format!("failed to listen on {address}: {error}; check --metrics-listen"));
-        log(&format!("serving metrics on {}", worker.metrics().serve(address).map_err(failed)?));
+        let bound = worker.metrics().serve(address).map_err(failed)?;
+        log(&format!("serving metrics on {bound}"));
     }
     worker.run(signals.next(), GRACE).await;
     Ok(())

@@ -76,7 +76,8 @@ pub async fn run(EvidenceArgs { output: OutputOptions { output }, command }: Evi
     match command {
         EvidenceCommand::Export { file, service } => export(&file, &service, output).await,
         EvidenceCommand::Verify { file, genesis: trusted } => {
-            let (genesis, name) = (trusted.read()?, input::name(&file));
+            let genesis = trusted.read()?;
+            let name = input::name(&file);
             let epochs = trusted.epochs(&genesis)?;
             let text =
                 input::text(&file).map_err(|error| CliError::Usage(format!("failed to read {name}: {error}")))?;
@@ -94,6 +95,7 @@ async fn export(path: &Path, service: &ServiceOptions, output: Output) -> Result
     if offences.is_empty() {
         return Err(CliError::Unmet("the reachable replicas hold no evidence; nothing was written".to_owned()));
     }
+
     let source = Source::open(service, &rows, &genesis, None).await?;
     let changes = source.audit.history().changes_from(Epoch::FIRST);
     let content = EvidenceFile {
@@ -101,7 +103,8 @@ async fn export(path: &Path, service: &ServiceOptions, output: Output) -> Result
         evidence: offences.iter().map(|offence| hex::encode(offence.evidence.encode())).collect(),
         membership_changes: changes.iter().map(|change| hex::encode(change.encode())).collect(),
     };
-    file.write(&(serde_json::to_string_pretty(&content).map_err(CliError::failed)? + "\n"))?;
+    let text = serde_json::to_string_pretty(&content).map_err(CliError::failed)?;
+    file.write(&(text + "\n"))?;
     print(output, &format!("wrote the evidence to {}", path.display()), &genesis, &offences)
 }
 
@@ -115,11 +118,15 @@ pub(crate) fn check(text: &str, genesis: &Genesis, known: &History) -> Result<Ve
     if file.evidence.is_empty() {
         return Err("it contains no evidence".to_owned());
     }
+
     let mut audit = Audit::new(genesis);
     audit.known = known.clone();
     for change in &file.membership_changes {
-        audit.add_change(&decode(change).map_err(|cause| format!("a membership change is damaged: {cause}"))?)?;
+        let change = decode(change).map_err(|cause| format!("a membership change is damaged: {cause}"))?;
+        audit.add_change(&change)?;
     }
+
+    // The reader may know of later membership changes than the file has, or the other way round.
     let members = std::cmp::max_by_key(known.newest(), audit.history().newest(), |members| members.epoch());
     let offence = |digits: &String| {
         let evidence: Evidence = decode(digits).map_err(|cause| format!("the evidence is damaged: {cause}"))?;
@@ -131,7 +138,8 @@ pub(crate) fn check(text: &str, genesis: &Genesis, known: &History) -> Result<Ve
 }
 
 fn decode<T: Encoding>(digits: &str) -> Result<T, String> {
-    T::decode(hex::decode(digits).map_err(|error| error.to_string())?.into()).map_err(|error| error.to_string())
+    let bytes = hex::decode(digits).map_err(|error| error.to_string())?;
+    T::decode(bytes.into()).map_err(|error| error.to_string())
 }
 
 fn print(output: Output, summary: &str, genesis: &Genesis, offences: &[Offence]) -> Result<(), CliError> {

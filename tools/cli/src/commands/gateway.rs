@@ -46,6 +46,7 @@ pub async fn run(args: GatewayArgs) -> Result<(), CliError> {
                 .to_owned(),
         )
     })?;
+
     let mut signals = Signals::new()?;
     let (listener, address) = listen(args.listen, "--listen").await?;
     let mut web_address = None;
@@ -54,6 +55,7 @@ pub async fn run(args: GatewayArgs) -> Result<(), CliError> {
         gateway = gateway.with_web(listener, config).map_err(CliError::Usage)?;
         web_address = Some(address);
     }
+
     if !address.ip().is_loopback() {
         eprintln!("lockstep: warning: anyone who reaches {address} can read and write with the gateway's key");
     }
@@ -69,6 +71,7 @@ pub async fn run(args: GatewayArgs) -> Result<(), CliError> {
     } else if web_address.is_some() {
         warn_unless_trusted(&client, &args.service).await;
     }
+
     if let Some(address) = web_address {
         writeln!(std::io::stdout(), "web port on {address}")?;
     }
@@ -88,8 +91,12 @@ async fn listen(address: SocketAddr, option: &str) -> Result<(TcpListener, Socke
     Ok((listener, bound))
 }
 
+/// Warns if the service does not trust the gateway's key. The admin key is always trusted.
 async fn warn_unless_trusted(client: &Client, service: &ServiceOptions) {
-    let Some(credentials) = service.credentials.as_ref().filter(|credentials| !credentials.is_admin()) else { return };
+    let Some(credentials) = &service.credentials else { return };
+    if credentials.is_admin() {
+        return;
+    }
     let key = credentials.key().public_key().to_string();
     match client.machine().gateways().await {
         Ok(trusted) if trusted.contains(&key) => {}

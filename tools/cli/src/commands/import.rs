@@ -108,13 +108,15 @@ pub async fn run(ImportArgs { command: ImportCommand::Etcd(args) }: ImportArgs) 
 }
 
 async fn copy(args: &EtcdArgs) -> Result<Printed, CliError> {
-    let (source, target) = (source(args)?, recover::target(&args.service, &args.token)?);
+    let source = source(args)?;
+    let target = recover::target(&args.service, &args.token)?;
     let bar = progress::bar("connecting", 0);
     let show = Progress::new(move |activity, done, total| {
         bar.set_prefix(activity);
         bar.set_length(total);
         bar.set_position(done);
     });
+
     let LossOptions { allow_incomplete } = args.loss;
     let may_be_behind = allow_incomplete || args.from_file.is_some();
     let numbering = if may_be_behind && !args.keep_revisions { Numbering::Skip } else { Numbering::Keep };
@@ -138,8 +140,10 @@ async fn copy(args: &EtcdArgs) -> Result<Printed, CliError> {
         ))),
         error => CliError::Failed(one_line(error.to_string())),
     })?;
+
+    // Only a running etcd can have changed during the import.
     let Imported { revision, source_revision, missed_leases, .. } = imported;
-    let missing = missing(revision, source_revision, missed_leases).filter(|_| args.from_file.is_none());
+    let missing = if args.from_file.is_none() { missing(revision, source_revision, missed_leases) } else { None };
     let advice = format!(
         "do not use the service, which continues at revision {revision}; {STOP_WRITERS}, and import into a new one"
     );
@@ -172,8 +176,10 @@ fn describe(imported: &Imported) -> Printed {
 /// Says what the copy may lack, unless etcd is still at the imported revision.
 fn missing(imported: i64, source: Option<i64>, missed_leases: usize) -> Option<String> {
     match source {
-        Some(source) if source == imported => (missed_leases > 0)
-            .then(|| format!("etcd granted {missed_leases} leases during the import, and those were not copied")),
+        Some(source) if source == imported && missed_leases == 0 => None,
+        Some(source) if source == imported => {
+            Some(format!("etcd granted {missed_leases} leases during the import, and those were not copied"))
+        }
         Some(source) => Some(format!(
             "etcd moved from revision {imported} to {source} during the import, and those changes were not copied"
         )),
@@ -182,15 +188,24 @@ fn missing(imported: i64, source: Option<i64>, missed_leases: usize) -> Option<S
 }
 
 fn source(args: &EtcdArgs) -> Result<Source, CliError> {
-    let optional = |path: &Option<PathBuf>| path.as_deref().map(read).transpose();
+    let read_optional = |path: &Option<PathBuf>| path.as_deref().map(read).transpose();
     let mut source = Source::new(args.from.clone().unwrap_or_default());
-    source.ca = optional(&args.from_cacert)?;
-    source.identity = optional(&args.from_cert)?.zip(optional(&args.from_key)?);
+    source.ca = read_optional(&args.from_cacert)?;
+    let certificate = read_optional(&args.from_cert)?;
+    let key = read_optional(&args.from_key)?;
+    source.identity = certificate.zip(key);
+
     if let Some(name) = &args.from_user {
-        let from_file = optional(&args.from_password_file)?.map(|text| text.trim_end_matches(['\r', '\n']).to_owned());
-        let password = from_file.or_else(|| std::env::var(PASSWORD_VARIABLE).ok()).filter(|it| !it.is_empty());
-        let missing = format!("--from-user needs a password; pass --from-password-file or set {PASSWORD_VARIABLE}");
-        source.user = Some((name.clone(), password.ok_or(CliError::Usage(missing))?));
+        let password = match read_optional(&args.from_password_file)? {
+            Some(text) => text.trim_end_matches(['\r', '\n']).to_owned(),
+            None => std::env::var(PASSWORD_VARIABLE).unwrap_or_default(),
+        };
+        if password.is_empty() {
+            return Err(CliError::Usage(format!(
+                "--from-user needs a password; pass --from-password-file or set {PASSWORD_VARIABLE}"
+            )));
+        }
+        source.user = Some((name.clone(), password));
     }
     Ok(source)
 }

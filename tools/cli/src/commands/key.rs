@@ -123,7 +123,7 @@ pub async fn run(KeyArgs { output: OutputOptions { output }, command }: KeyArgs)
         KeyCommand::Create(args) => create(&args, output).await,
         KeyCommand::Show { directory } => {
             let has_genesis = directory.join(Credentials::GENESIS_FILE).exists();
-            let genesis = has_genesis.then(|| trust::read(&directory)).transpose()?;
+            let genesis = if has_genesis { Some(trust::read(&directory)?) } else { None };
             print_key(output, read_key(&directory)?.public_key(), genesis.as_ref())
         }
         KeyCommand::Add(ChangeArgs { key, service }) => {
@@ -152,8 +152,11 @@ pub async fn run(KeyArgs { output: OutputOptions { output }, command }: KeyArgs)
 }
 
 fn print_keys(output: Output, keys: &[String]) -> Result<(), CliError> {
-    let lines = || keys.iter().map(|key| format!("{key}\n")).collect();
-    print_raw(output.structured(&json!({"keys": keys}))?.unwrap_or_else(lines).as_bytes())
+    let text = match output.structured(&json!({"keys": keys}))? {
+        Some(document) => document,
+        None => keys.iter().map(|key| format!("{key}\n")).collect(),
+    };
+    print_raw(text.as_bytes())
 }
 
 async fn set_trust(service: &ServiceOptions, key: PublicKey, trusted: bool, output: Output) -> Result<(), CliError> {
@@ -161,7 +164,8 @@ async fn set_trust(service: &ServiceOptions, key: PublicKey, trusted: bool, outp
     if is_governing(service, &admin, key).await {
         return Err(CliError::Usage("this is the admin key, which is always trusted".to_owned()));
     }
-    let (machine, text) = (service.client()?.machine(), key.to_string());
+    let machine = service.client()?.machine();
+    let text = key.to_string();
     if trusted && !admin.client_keys().await.map_err(CliError::failed)?.contains(&key) {
         return Err(CliError::Unmet(format!("key {key} is not authorized; run `lockstep key add` first")));
     }
@@ -169,6 +173,7 @@ async fn set_trust(service: &ServiceOptions, key: PublicKey, trusted: bool, outp
     if !trusted && !machine.gateways().await?.contains(&text) {
         return Err(CliError::Unmet(format!("key {key} is not trusted; see `lockstep key gateways`")));
     }
+
     machine.trust_gateway(&text, trusted).await?;
     let state = if trusted { "trusted" } else { "no longer trusted" };
     output.print(format!("key {key} is {state} as a gateway").as_bytes(), &json!({"key": text, "trusted": trusted}))
@@ -176,14 +181,17 @@ async fn set_trust(service: &ServiceOptions, key: PublicKey, trusted: bool, outp
 
 /// Returns true if `key` is the admin key, and no council has replaced it.
 async fn is_governing(service: &ServiceOptions, admin: &SignedAdmin, key: PublicKey) -> bool {
-    AdminPin::of(admin.genesis()).is_some_and(|pin| pin.matches(&key)) && !credentials::has_council(service).await
+    let is_admin_key = AdminPin::of(admin.genesis()).is_some_and(|pin| pin.matches(&key));
+    is_admin_key && !credentials::has_council(service).await
 }
 
 async fn require_admin(service: &ServiceOptions) -> Result<SignedAdmin, CliError> {
-    match service.signed_admin()? {
-        Some(admin) => Ok(admin),
-        None => survey::survey_service(service).await.and(Err(credentials::not_byzantine("`key`"))),
+    if let Some(admin) = service.signed_admin()? {
+        return Ok(admin);
     }
+    // If the service cannot be surveyed, that is the error to report.
+    survey::survey_service(service).await?;
+    Err(credentials::not_byzantine("`key`"))
 }
 
 async fn create(args: &CreateArgs, output: Output) -> Result<(), CliError> {
@@ -224,11 +232,10 @@ async fn revoke(service: &ServiceOptions, key: PublicKey, output: Output) -> Res
 
 /// Fails if `directory` holds credentials for another service, with which the added key would be useless.
 fn check_same_service(directory: &Path, service: &ServiceOptions) -> Result<(), CliError> {
-    let (Ok(theirs), Some(admin)) = (trust::read(&directory.join(Credentials::GENESIS_FILE)), &service.credentials)
-    else {
-        return Ok(());
-    };
-    let (theirs, ours) = (theirs.service, admin.genesis().service);
+    let Ok(their_genesis) = trust::read(&directory.join(Credentials::GENESIS_FILE)) else { return Ok(()) };
+    let Some(admin) = &service.credentials else { return Ok(()) };
+    let theirs = their_genesis.service;
+    let ours = admin.genesis().service;
     if theirs == ours {
         return Ok(());
     }

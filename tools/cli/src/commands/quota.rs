@@ -77,10 +77,12 @@ impl QuotaArgs {
     pub fn patch_command(&self, kubectl: &str, namespace: &str, name: &str) -> Option<String> {
         let spec = match self.command.as_ref()? {
             QuotaCommand::Set { size: Setting(bytes), .. } => {
-                json!({"quota": bytes.and_then(|bytes| Amount::parse(&bytes.to_string())).map(|it| it.to_string())})
+                let amount = bytes.and_then(|bytes| Amount::parse(&bytes.to_string()));
+                json!({"quota": amount.map(|amount| amount.to_string())})
             }
             QuotaCommand::Retention { idempotency_keys, events, .. } => {
-                let [keys, events] = [idempotency_keys, events].map(|it| it.map(|seconds| exact_time(seconds.into())));
+                let keys = idempotency_keys.map(|seconds| exact_time(seconds.into()));
+                let events = events.map(|seconds| exact_time(seconds.into()));
                 json!({"retention": {"idempotencyKeys": keys, "events": events}})
             }
         };
@@ -89,22 +91,27 @@ impl QuotaArgs {
     }
 
     pub(crate) fn token_mut(&mut self) -> Option<&mut TokenOptions> {
-        self.command.as_mut().map(|(QuotaCommand::Set { token, .. } | QuotaCommand::Retention { token, .. })| token)
+        match self.command.as_mut()? {
+            QuotaCommand::Set { token, .. } | QuotaCommand::Retention { token, .. } => Some(token),
+        }
     }
 }
 
 /// Parses a period of at least `MIN` seconds, within the bounds of `spec.retention`.
 fn period<const MIN: u32>(text: &str) -> Result<u32, String> {
-    let seconds = u32::try_from(crate::values::duration(text)?.as_secs()).ok();
-    let is_valid = |seconds: &u32| (MIN..=87_600 * 3600).contains(seconds);
-    seconds.filter(is_valid).ok_or_else(|| format!("expected a time from {} to 87600h", exact_time(MIN.into())))
+    let period = crate::values::duration(text)?;
+    match u32::try_from(period.as_secs()) {
+        Ok(seconds) if (MIN..=87_600 * 3600).contains(&seconds) => Ok(seconds),
+        _ => Err(format!("expected a time from {} to 87600h", exact_time(MIN.into()))),
+    }
 }
 
 fn setting(text: &str) -> Result<Setting, String> {
     if text == "auto" {
         return Ok(Setting(None));
     }
-    match Amount::parse(text.strip_suffix('B').unwrap_or(text)).and_then(Amount::bytes) {
+    let quantity = text.strip_suffix('B').unwrap_or(text);
+    match Amount::parse(quantity).and_then(Amount::bytes) {
         Some(bytes @ QUOTA_BYTES_MIN..) => Ok(Setting(NonZeroU64::new(bytes))),
         _ => Err("expected a size of at least 1Mi, such as 512Mi or 2Gi, or `auto`".to_owned()),
     }
@@ -121,8 +128,8 @@ pub async fn run(args: QuotaArgs) -> Result<(), CliError> {
             let admin = args.service.service_admin(&rows, || token.token())?;
             admin.set_quota(*bytes).await?;
             rows = if admin.signed().is_some() {
-                let explicit = |usage: Usage| usage.quota_bytes.filter(|_| !usage.quota_automatic);
-                survey_until(&args.service, |usage| explicit(usage) == bytes.map(NonZeroU64::get)).await?
+                let explicit_quota = |usage: Usage| if usage.quota_automatic { None } else { usage.quota_bytes };
+                survey_until(&args.service, |usage| explicit_quota(usage) == bytes.map(NonZeroU64::get)).await?
             } else {
                 survey::survey_service(&args.service).await?
             };
@@ -131,10 +138,12 @@ pub async fn run(args: QuotaArgs) -> Result<(), CliError> {
             let periods = RetentionPeriods::new(idempotency_keys.unwrap_or(0), events.unwrap_or(0));
             let admin = AdminOptions { service: args.service.clone(), token: token.clone() };
             admin.state()?.set_retention(periods).await?;
-            rows = survey_until(&args.service, |usage| usage.retention.is_some_and(|it| it.periods == periods)).await?;
+            let has_new_periods = |usage: Usage| usage.retention.is_some_and(|retention| retention.periods == periods);
+            rows = survey_until(&args.service, has_new_periods).await?;
         }
         None => {}
     }
+
     if agreement::is_byzantine(&rows) {
         agreement::require_membership(&rows)?;
     }
@@ -148,9 +157,12 @@ pub async fn run(args: QuotaArgs) -> Result<(), CliError> {
         "capacityBytes": smallest_capacity(&rows),
         "retention": usage.retention.map(retention_value),
     });
-    let text =
-        [vec![describe(&usage)], Vec::from_iter(describe_retention(&usage)), warnings(&rows)].concat().join("\n");
-    args.output.output.print(text.as_bytes(), &value)
+    let mut lines = vec![describe(&usage)];
+    if let Some(retention) = describe_retention(&usage) {
+        lines.push(retention);
+    }
+    lines.extend(warnings(&rows));
+    args.output.output.print(lines.join("\n").as_bytes(), &value)
 }
 
 /// Waits until the statuses show a change that has been made. Its receipt needs only some replicas, so others may lag.
@@ -195,9 +207,13 @@ pub(crate) fn describe(usage: &Usage) -> String {
 
 /// Describes a quota that is clearly above the capacity of a replica.
 pub(crate) fn overcommitment(rows: &[Row]) -> Option<String> {
-    let (quota, capacity) = (newest_usage(rows)?.quota_bytes?, smallest_capacity(rows)?);
-    (quota > capacity.saturating_add(capacity / 16))
-        .then(|| format!("the quota is above the {} that the replicas' memory and volumes hold safely", size(capacity)))
+    let quota = newest_usage(rows)?.quota_bytes?;
+    let capacity = smallest_capacity(rows)?;
+    let margin = capacity / 16;
+    if quota <= capacity.saturating_add(margin) {
+        return None;
+    }
+    Some(format!("the quota is above the {} that the replicas' memory and volumes hold safely", size(capacity)))
 }
 
 /// Returns the advice for shrinking the state. A delete frees nothing in the etcd machine until it is compacted.
@@ -216,10 +232,18 @@ pub(crate) fn warnings(rows: &[Row]) -> Vec<String> {
                 "the state is {position} its quota, which limits its growth; {shrink}, or raise the quota"
             ));
         }
-        lines.extend(overcommitment(rows));
+        if let Some(warning) = overcommitment(rows) {
+            lines.push(warning);
+        }
     }
-    for (row, usage) in rows.iter().filter_map(|row| Some((row, row.usage.filter(|usage| usage.disk_low)?))) {
-        let (free, total) = (size(usage.disk_free_bytes), size(usage.disk_total_bytes));
+
+    for row in rows {
+        let Some(usage) = row.usage else { continue };
+        if !usage.disk_low {
+            continue;
+        }
+        let free = size(usage.disk_free_bytes);
+        let total = size(usage.disk_total_bytes);
         lines.push(format!(
             "{}: low on disk space ({free} of {total} free); writes other than deletes may be refused",
             row.name()
@@ -252,6 +276,7 @@ fn retention_value(retention: RetentionStatus) -> Value {
     })
 }
 
+/// Returns the seconds for which the service keeps idempotency keys. The default is one day.
 fn key_period(retention: RetentionStatus) -> u64 {
     retention.periods.key_seconds.map_or(24 * 3600, |seconds| seconds.get().into())
 }
@@ -259,13 +284,16 @@ fn key_period(retention: RetentionStatus) -> u64 {
 /// Describes how far back the keys and the events reach, unless there is nothing to tell.
 pub(crate) fn describe_retention(usage: &Usage) -> Option<String> {
     let retention = usage.retention?;
-    let of_keys = retention.oldest_key_seconds.or(retention.periods.key_seconds.map(|_| 0));
-    let keys = of_keys.map(|age| ("idempotency keys", age, key_period(retention)));
-    let age = retention.oldest_event_seconds.unwrap_or(0);
-    let events = retention.periods.event_seconds.map(|period| ("events", age, period.get().into()));
-    let describe = |(what, age, period)| format!("{what} reach back {} of {}", time(age), exact_time(period));
-    let parts: Vec<String> = keys.into_iter().chain(events).map(describe).collect();
-    (!parts.is_empty()).then(|| parts.join(", "))
+    let mut parts = Vec::new();
+    if retention.oldest_key_seconds.is_some() || retention.periods.key_seconds.is_some() {
+        let age = time(retention.oldest_key_seconds.unwrap_or(0));
+        parts.push(format!("idempotency keys reach back {age} of {}", exact_time(key_period(retention))));
+    }
+    if let Some(period) = retention.periods.event_seconds {
+        let age = time(retention.oldest_event_seconds.unwrap_or(0));
+        parts.push(format!("events reach back {age} of {}", exact_time(period.get().into())));
+    }
+    if parts.is_empty() { None } else { Some(parts.join(", ")) }
 }
 
 /// Formats a time in the largest unit that it has twice.
@@ -279,9 +307,13 @@ fn time(seconds: u64) -> String {
 
 /// Formats a time in the largest unit that divides it.
 fn exact_time(seconds: u64) -> String {
-    let (size, unit) =
-        [(3600, "h"), (60, "m")].into_iter().find(|(size, _)| seconds.is_multiple_of(*size)).unwrap_or((1, "s"));
-    format!("{}{unit}", seconds / size)
+    if seconds.is_multiple_of(3600) {
+        format!("{}h", seconds / 3600)
+    } else if seconds.is_multiple_of(60) {
+        format!("{}m", seconds / 60)
+    } else {
+        format!("{seconds}s")
+    }
 }
 
 /// Formats a size with the largest binary unit that it reaches.
@@ -289,7 +321,10 @@ pub(crate) fn size(bytes: u64) -> String {
     let units = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     match bytes.checked_ilog(1024) {
         None | Some(0) => format!("{bytes} B"),
-        Some(power) => format!("{:.1} {}", bytes as f64 / (1_u64 << (10 * power)) as f64, units[power as usize - 1]),
+        Some(power) => {
+            let unit_bytes = 1_u64 << (10 * power);
+            format!("{:.1} {}", bytes as f64 / unit_bytes as f64, units[power as usize - 1])
+        }
     }
 }
 

@@ -52,11 +52,13 @@ enum ReceiptCommand {
 pub fn run(
     ReceiptArgs { output, command: ReceiptCommand::Verify { file, genesis: trusted, strict } }: &ReceiptArgs,
 ) -> Result<(), CliError> {
-    let (genesis, name) = (trusted.read()?, input::name(file));
+    let genesis = trusted.read()?;
+    let name = input::name(file);
     let epochs = trusted.epochs(&genesis)?;
     let text = input::text(file).map_err(|error| CliError::Usage(format!("failed to read {name}: {error}")))?;
     let proven = SavedReceipt::from_json(text).and_then(|receipt| receipt.verify_with(&genesis, &epochs));
     let proven = proven.map_err(|error| CliError::Failed(format!("{name}: {error}")))?;
+
     let (request, reply) = describe(&proven, &genesis);
     let slots = proven.signers.iter().filter_map(|signer| proven.configuration.slot_of(*signer));
     let text = format!(
@@ -69,7 +71,9 @@ pub fn run(
         proven.execution.to_hex(),
     );
     let mut value = value(&proven);
-    (value["requestText"], value["replyText"]) = (json!(request), json!(reply));
+    value["requestText"] = json!(request);
+    value["replyText"] = json!(reply);
+
     // Release 0.1.1 wrote only receipts that leave a doubt, so failing by default would invalidate all of them.
     if let Some(doubt) = doubt(&proven) {
         let advice = "trust it only if you got it before its epoch ended";
@@ -84,16 +88,20 @@ pub fn run(
 
 /// Says why no more than f faulty voters could have forged a receipt. Nothing tells such a forgery from an old receipt.
 fn doubt(proven: &Proven) -> Option<String> {
-    let (epoch, newest) = (proven.epoch.get(), proven.newest_epoch.get());
+    let epoch = proven.epoch.get();
+    let newest = proven.newest_epoch.get();
     if !proven.has_current_signers {
         return Some(format!(
             "the receipt is from epoch {epoch}, which has ended, and all its signers may be faulty or removed in epoch \
              {newest}"
         ));
     }
-    (!proven.has_quorum).then(|| {
-        format!("only f+1 voters signed the receipt, and all may be faulty if the members changed after epoch {newest}")
-    })
+    if !proven.has_quorum {
+        return Some(format!(
+            "only f+1 voters signed the receipt, and all may be faulty if the members changed after epoch {newest}"
+        ));
+    }
+    None
 }
 
 /// Returns the kind of a request to the state machine, and its body.
@@ -108,17 +116,14 @@ fn body(request: &Request) -> Option<(&'static str, &Bytes)> {
 /// Describes the request and its outcome, each in one line and without omissions.
 fn describe(Proven { request, outcome, .. }: &Proven, genesis: &Genesis) -> (String, String) {
     let is_key_value = genesis.machine.parse().is_ok_and(MachineKind::is_key_value) && body(request).is_some();
-    let request = body(request).map_or_else(
-        || format!("{request:?}"),
-        |(kind, body)| {
-            let decoded = is_key_value.then(|| kv::describe::request(body)).flatten();
-            decoded.unwrap_or_else(|| format!("{kind} {}", one_line(body)))
-        },
-    );
+    let request = match body(request) {
+        Some((_, body)) if is_key_value && let Some(decoded) = kv::describe::request(body) => decoded,
+        Some((kind, body)) => format!("{kind} {}", one_line(body)),
+        None => format!("{request:?}"),
+    };
     let reply = match outcome {
-        Outcome::Replied { reply } => {
-            is_key_value.then(|| kv::describe::reply(reply)).flatten().unwrap_or_else(|| one_line(reply))
-        }
+        Outcome::Replied { reply } if is_key_value && let Some(decoded) = kv::describe::reply(reply) => decoded,
+        Outcome::Replied { reply } => one_line(reply),
         Outcome::Failed { failure } => format!("(failed) {failure}"),
         other => format!("({other})"),
     };

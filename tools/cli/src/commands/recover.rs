@@ -71,8 +71,11 @@ pub(crate) struct VersionOptions {
 
 impl NumberingOptions {
     pub fn get(&self) -> Numbering {
-        let otherwise = if self.keep_revisions { Numbering::Keep } else { Numbering::Skip };
-        self.versions.raise_versions.map_or(otherwise, Numbering::RaiseVersions)
+        match self.versions.raise_versions {
+            Some(count) => Numbering::RaiseVersions(count),
+            None if self.keep_revisions => Numbering::Keep,
+            None => Numbering::Skip,
+        }
     }
 }
 
@@ -82,24 +85,37 @@ impl NumberingOptions {
 /// Fails if no directory is usable, the user does not confirm, or the new service refuses the state.
 pub async fn run(args: RecoverArgs) -> Result<(), CliError> {
     let (text, value) = recover(&args).await?;
-    if args.inspect { args.report.write_long(&value) } else { args.report.write(&value) }?;
+    if args.inspect {
+        args.report.write_long(&value)?;
+    } else {
+        args.report.write(&value)?;
+    }
     args.output.output.print(text.as_bytes(), &value)
 }
 
 /// Fails for a directory that holds the replicas' directories. It would otherwise look like a lost volume.
 fn refuse_parent(directory: &Path) -> Result<(), CliError> {
     let is_replica = |directory: &Path| directory.join("identity").is_file();
+    if is_replica(directory) {
+        return Ok(());
+    }
     let children = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-    match children.filter(|child| is_replica(child)).min().filter(|_| !is_replica(directory)) {
+    match children.filter(|child| is_replica(child)).min() {
         Some(child) => Err(CliError::Usage(format!("pass the directory of each replica, such as {}", child.display()))),
         None => Ok(()),
     }
 }
 
 async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
-    args.directories.iter().try_for_each(|directory| refuse_parent(directory))?;
-    let read = |path| trust::read(path).and_then(|it| Ok((trust::read_epochs(path, &it)?, it)));
-    let trusted = args.genesis.as_deref().map(read).transpose()?;
+    for directory in &args.directories {
+        refuse_parent(directory)?;
+    }
+    let mut trusted = None;
+    if let Some(path) = args.genesis.as_deref() {
+        let genesis = trust::read(path)?;
+        trusted = Some((trust::read_epochs(path, &genesis)?, genesis));
+    }
+
     let mut survivors = open(args.directories.clone()).await?;
     check_epochs(&mut survivors, trusted.as_ref().map(|(epochs, genesis)| (genesis, epochs.history())))
         .map_err(CliError::failed)?;
@@ -107,13 +123,19 @@ async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
     inspection.volumes = survivors.iter().map(|survivor| survivor.report().clone()).collect();
     let plan = plan(&inspection.volumes);
     if args.inspect {
-        let text = plan.map_or_else(|error| error.to_string(), |plan| plan.explanation);
+        let text = match plan {
+            Ok(plan) => plan.explanation,
+            Err(error) => error.to_string(),
+        };
         return Ok((text, serde_json::to_value(&inspection).map_err(CliError::failed)?));
     }
 
-    let (plan, target) = (plan.map_err(CliError::failed)?, target(&args.service, &args.token)?);
+    let plan = plan.map_err(CliError::failed)?;
+    let target = target(&args.service, &args.token)?;
     let VolumeReport { service: source, height, block, time, .. } = &inspection.volumes[plan.chosen];
-    if let Some(expected) = args.expect_block.map(|hash| hash.to_hex()).filter(|expected| expected != block) {
+    if let Some(expected) = args.expect_block.map(|hash| hash.to_hex())
+        && expected != *block
+    {
         return Err(CliError::Failed(format!(
             "the most advanced volume ends with block {block} at height {height}, not with {expected}; a replica may \
              still be writing to it; inspect it again"
@@ -121,14 +143,12 @@ async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
     }
     eprintln!("{}\n", plan.explanation);
     if !args.yes {
-        confirm(
-            &format!("Recover this state into the new service at {}?", args.service.endpoints().join(",")),
-            "the recovery",
-        )
-        .await?;
+        let question = format!("Recover this state into the new service at {}?", args.service.endpoints().join(","));
+        confirm(&question, "the recovery").await?;
     }
 
-    let (survivor, loading) = (survivors.swap_remove(plan.chosen), progress::spinner("loading the state"));
+    let survivor = survivors.swap_remove(plan.chosen);
+    let loading = progress::spinner("loading the state");
     let state = spawn_blocking(|| survivor.load()).await.map_err(CliError::failed)?.map_err(CliError::failed)?;
     drop(loading);
     let bar = progress::bar("restoring", 0);
@@ -136,10 +156,13 @@ async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
         bar.set_length(parts);
         bar.set_position(done);
     };
-    let service =
-        restore(&state, &target, args.numbering.get(), show).await.map_err(CliError::failed)?.service.to_string();
+    let restored = restore(&state, &target, args.numbering.get(), show).await.map_err(CliError::failed)?;
+
+    let service = restored.service.to_string();
     let mut text = format!("recovered service {source} at height {height} ({time}) as service {service}");
-    text.extend(pause_notice(&state));
+    if let Some(notice) = pause_notice(&state) {
+        text += notice;
+    }
     let value = json!({"service": service, "sourceService": source, "height": height, "time": time});
     let missing = (!plan.is_complete).then(|| format!("writes after height {height} ({time}) may be lost"));
     Ok((text, with_completeness(value, missing.as_deref())))

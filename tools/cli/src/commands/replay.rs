@@ -78,14 +78,17 @@ impl ReplayArgs {
     }
 
     fn filter(&self) -> Result<Filter, CliError> {
-        let (mut filter, format) = (Filter::default(), Format { hex: self.hex, ..Format::default() });
+        let format = Format { hex: self.hex, ..Format::default() };
+        let mut filter = Filter::default();
         filter.key = self.key.as_ref().map(|key| format.decode(key)).transpose()?;
-        (filter.call, filter.route, filter.failed) = (self.call, self.route.clone(), self.failed);
+        filter.call = self.call;
+        filter.route = self.route.clone();
+        filter.failed = self.failed;
         filter.since = self.since.unwrap_or_default();
-        match self.until.filter(|until| *until < filter.since) {
-            Some(_) => Err(CliError::Usage("--until is before --since".to_owned())),
-            None => Ok(filter),
+        if self.until.is_some_and(|until| until < filter.since) {
+            return Err(CliError::Usage("--until is before --since".to_owned()));
         }
+        Ok(filter)
     }
 
     fn candidate(&self) -> Result<Option<Candidate>, CliError> {
@@ -101,7 +104,8 @@ impl ReplayArgs {
 /// # Errors
 /// Fails if the history cannot be read, it does not have the call, or a rehearsal fails.
 pub async fn run(args: ReplayArgs) -> Result<(), CliError> {
-    let (filter, candidate) = (args.filter()?, args.candidate()?);
+    let filter = args.filter()?;
+    let candidate = args.candidate()?;
     let (history, advice) = match &args.store {
         Some(url) => stored(url, &args).await?,
         None => (retained(&args).await?, USE_STORE.to_owned()),
@@ -109,31 +113,35 @@ pub async fn run(args: ReplayArgs) -> Result<(), CliError> {
     if history.genesis().machine.parse() != Ok(MachineKind::Wasm) {
         return Err(CliError::Usage("`replay` needs a WebAssembly state machine, and not a built-in one".to_owned()));
     }
-    let (log, limit) = (Log::default(), usize::try_from(args.limit).unwrap_or(usize::MAX));
+
+    let log = Log::default();
+    let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
     let mut replay = Replay::new(wasm_machine(logging_to(&log)), log, filter, limit, candidate);
     let findings = on_large_stack(async move || -> Result<Findings, CliError> {
-        let (machine, progress) = (replay.machine(), show_progress());
+        let machine = replay.machine();
+        let progress = show_progress();
         let end = history.replay(machine, &progress, &mut |state, time| replay.observe(state, time)).await?;
         progress.report("finishing", 0, 0);
         replay.finish(&end.state, end.time).map_err(CliError::failed)
     });
     let findings = findings.await??;
-    match (args.call, findings.numbers()) {
-        (Some(call), Some((_, last))) if call > last => {
-            return Err(CliError::Unmet(format!("there is no call {call}; the last one is {last}")));
+
+    if let Some(call) = args.call {
+        match findings.numbers() {
+            Some((_, last)) if call > last => {
+                return Err(CliError::Unmet(format!("there is no call {call}; the last one is {last}")));
+            }
+            Some((first, _)) if call >= first => {}
+            _ => return Err(CliError::Unmet(format!("call {call} is not in the replayed history; {advice}"))),
         }
-        (Some(call), numbers) if numbers.is_none_or(|(first, _)| call < first) => {
-            return Err(CliError::Unmet(format!("call {call} is not in the replayed history; {advice}")));
-        }
-        _ => {}
-    }
-    if let Some(start) = findings.late_start().filter(|_| args.call.is_none()) {
+    } else if let Some(start) = findings.late_start() {
         eprintln!("lockstep: the replay lacks the calls before {}; {advice}", format_time(start));
     }
     args.output.output.print(findings.to_string().trim_end().as_bytes(), &findings.to_json())?;
     if findings.passed() { Ok(()) } else { Err(CliError::Reported) }
 }
 
+/// Returns the history that the running replicas retain.
 async fn retained(args: &ReplayArgs) -> Result<History, CliError> {
     // Without a running replica, the token of `lockstep dev` is not found either. That would be the wrong complaint.
     find(&args.admin.service).await.map_err(|error| match error {
@@ -141,24 +149,31 @@ async fn retained(args: &ReplayArgs) -> Result<History, CliError> {
         error => error,
     })?;
     let survey = Source::new(&args.admin.service, &args.admin.token)?.survey().await?;
-    let problem = "no quorum is ready, so the replay may lack the latest calls";
-    match (survey.is_current(), &args.module) {
-        (true, _) => {}
-        (false, None) => eprintln!("lockstep: warning: {problem}"),
-        (false, Some(_)) => return Err(CliError::Failed(format!("{problem}; run `lockstep why`; {USE_STORE}"))),
+    if !survey.is_current() {
+        let problem = "no quorum is ready, so the replay may lack the latest calls";
+        let is_rehearsal = args.module.is_some();
+        if is_rehearsal {
+            return Err(CliError::Failed(format!("{problem}; run `lockstep why`; {USE_STORE}")));
+        }
+        eprintln!("lockstep: warning: {problem}");
     }
     Ok(History::Retained(Box::new(survey), args.until.unwrap_or(FOREVER)))
 }
 
 /// Plans the longest replay that the options allow. Also returns how to get at earlier calls.
 async fn stored(url: &str, args: &ReplayArgs) -> Result<(History, String), CliError> {
-    let (store, until) = (open_store(url)?, args.until.unwrap_or(FOREVER));
-    let catalog = select(&store, Catalog::read_all(&store, args.stored_service).await?, args.backup.as_ref())?;
-    let catalog = catalog.intact(&store).await?;
-    let (backups, ranges) = (&catalog.backups, catalog.ranges());
-    let named = args.backup.as_ref().map(|name| backups.iter().find(|backup| backup.name == *name));
+    let store = open_store(url)?;
+    let until = args.until.unwrap_or(FOREVER);
+    let catalogs = Catalog::read_all(&store, args.stored_service).await?;
+    let catalog = select(&store, catalogs, args.backup.as_ref())?.intact(&store).await?;
+    let backups = &catalog.backups;
+    let ranges = catalog.ranges();
+
+    // Choose the range of blocks to replay. A named backup is not in the intact catalog if it is damaged.
+    let named = args.backup.as_ref().and_then(|name| backups.iter().find(|backup| backup.name == *name));
     let range = match named {
-        Some(backup) => backup.and_then(|backup| ranges.iter().rfind(|range| range.first <= backup.height())),
+        Some(backup) => ranges.iter().rfind(|range| range.first <= backup.height()),
+        None if args.backup.is_some() => None,
         None => {
             let begun = ranges.iter().filter(|range| range.since <= until);
             // A backup that the archive does not continue has no calls, so it is the last choice.
@@ -172,20 +187,31 @@ async fn stored(url: &str, args: &ReplayArgs) -> Result<(History, String), CliEr
     };
     let range = range
         .ok_or_else(|| CliError::failed("the store has no intact backup to start from; see `lockstep backup list`"))?;
+
+    // Start at the named backup, or else at the last one before --since, or else at the first one of the range.
     let mut inside = backups.iter().filter(|backup| (range.first..=range.last).contains(&backup.height()));
-    let latest = inside.clone().rfind(|backup| args.since.is_some_and(|since| backup.time < since));
-    let start = named.flatten().or(latest).or(inside.next()).expect("a range starts with a backup");
+    let last_before_since = inside.clone().rfind(|backup| args.since.is_some_and(|since| backup.time < since));
+    let start = named.or(last_before_since).or(inside.next()).expect("a range starts with a backup");
     let point = if until < range.until { Point::Time(until) } else { Point::Height(range.last) };
-    let gap =
-        catalog.gaps().into_iter().find(|gap| gap.first > range.last).map(|gap| format!("lacks block {}", gap.first));
-    let later = backups.iter().find(|backup| backup.height() > range.last);
-    let cause = later.map(|backup| format!("does not reach the backup {}", backup.name)).or(gap);
-    if let Some(cause) = cause.filter(|_| until > range.until) {
-        eprintln!("lockstep: warning: the replay ends at {}, because the archive {cause}", format_time(range.until));
+
+    // Warn if the user wants later calls, and the store shows that the service went on after the range.
+    if until > range.until {
+        let cause = if let Some(later) = backups.iter().find(|backup| backup.height() > range.last) {
+            Some(format!("does not reach the backup {}", later.name))
+        } else {
+            let gap = catalog.gaps().into_iter().find(|gap| gap.first > range.last);
+            gap.map(|gap| format!("lacks block {}", gap.first))
+        };
+        if let Some(cause) = cause {
+            let end = format_time(range.until);
+            eprintln!("lockstep: warning: the replay ends at {end}, because the archive {cause}");
+        }
     }
-    let advice = match backups.first().filter(|first| first.name != start.name) {
-        Some(first) => format!("--backup {} starts earlier", first.name),
-        None => "the store has no earlier backup".to_owned(),
+
+    let advice = match backups.first() {
+        Some(first) if first.name != start.name => format!("--backup {} starts earlier", first.name),
+        _ => "the store has no earlier backup".to_owned(),
     };
-    Ok((History::Stored(store, Box::new(catalog.plan(Some(&start.name), point)?)), advice))
+    let plan = catalog.plan(Some(&start.name), point)?;
+    Ok((History::Stored(store, Box::new(plan)), advice))
 }

@@ -61,12 +61,14 @@ pub async fn run(SchedulesArgs { admin, output, prefix, hex, command }: Schedule
         require_wasm(&admin.service, "schedules", Access::Read).await?;
         return list(&admin.state()?, range, format).await;
     };
+
     if prefix.is_some() {
         return Err(CliError::Usage("--prefix applies only to a list".to_owned()));
     }
     let names: Vec<Bytes> = names.iter().map(|name| format.decode(name)).collect::<Result<_, _>>()?;
     require_wasm(&admin.service, "schedules", Access::Write).await?;
-    let (state, mut count) = (admin.state()?, 0);
+    let state = admin.state()?;
+    let mut count = 0;
     // Half of a batch fits into a request even with the longest names.
     for names in names.chunks(BATCH_MAX / 2) {
         count += state.cancel_schedules(names.to_vec()).await.map_err(explain)?;
@@ -79,32 +81,40 @@ pub async fn run(SchedulesArgs { admin, output, prefix, hex, command }: Schedule
 }
 
 async fn list(state: &State, mut range: Range, format: Format) -> Result<(), CliError> {
-    let (mut schedules, mut has_more) = (Vec::new(), true);
+    let mut schedules = Vec::new();
+    let mut has_more = true;
     while has_more {
         let page = state.schedules(range.clone()).await?;
         let Some(last) = page.items.last() else { break };
-        (range, has_more) = (range.after(&last.name), page.has_more);
+        range = range.after(&last.name);
+        has_more = page.has_more;
         schedules.extend(page.items);
     }
-    let row = |it: &Schedule| {
-        let name = String::from_utf8_lossy(&format.cell(&it.name)).into_owned();
-        [name, one_line(&it.cron), one_line(&it.zone), next_run(it).unwrap_or("never".to_owned())].map(Cell::from)
+
+    let row = |schedule: &Schedule| {
+        let name = String::from_utf8_lossy(&format.cell(&schedule.name)).into_owned();
+        let next_run = next_run(schedule).unwrap_or("never".to_owned());
+        [name, one_line(&schedule.cron), one_line(&schedule.zone), next_run].map(Cell::from)
     };
-    let text = match Vec::from_iter(schedules.iter().map(row)) {
-        rows if rows.is_empty() => format!("no {}schedule is set", if range.prefix.is_empty() { "" } else { "such " }),
-        rows => render(["NAME", "CRON", "ZONE", "NEXT RUN"], &rows, has_colours()),
+    let text = if schedules.is_empty() {
+        format!("no {}schedule is set", if range.prefix.is_empty() { "" } else { "such " })
+    } else {
+        let rows: Vec<_> = schedules.iter().map(row).collect();
+        render(["NAME", "CRON", "ZONE", "NEXT RUN"], &rows, has_colours())
     };
-    let value = |it: &Schedule| {
-        let mut value = json!({"cron": it.cron, "zone": it.zone, "nextRun": next_run(it)});
-        let (field, name) = format.field("name", &it.name);
+
+    let value = |schedule: &Schedule| {
+        let mut value = json!({"cron": schedule.cron, "zone": schedule.zone, "nextRun": next_run(schedule)});
+        let (field, name) = format.field("name", &schedule.name);
         value[field] = name;
         value
     };
-    format
-        .output
-        .print(text.trim_end().as_bytes(), &json!({ "schedules": Value::from_iter(schedules.iter().map(value)) }))
+    let values: Vec<Value> = schedules.iter().map(value).collect();
+    format.output.print(text.trim_end().as_bytes(), &json!({ "schedules": values }))
 }
 
 fn next_run(schedule: &Schedule) -> Option<String> {
-    Some(jiff::Timestamp::from_millisecond(schedule.next?.as_millis().try_into().ok()?).ok()?.to_string())
+    let millis = i64::try_from(schedule.next?.as_millis()).ok()?;
+    let timestamp = jiff::Timestamp::from_millisecond(millis).ok()?;
+    Some(timestamp.to_string())
 }

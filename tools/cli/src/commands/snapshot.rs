@@ -50,12 +50,17 @@ pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
     let mut at_request = rows;
 
     let bar = progress::bar("replicas that have the snapshot", at_request.len() as u64);
+    let have_two_thirds_answered = |rows: &[Row]| {
+        let answered = rows.iter().filter(|row| row.status().is_some()).count();
+        3 * answered >= 2 * rows.len()
+    };
     // A distant service needs more time to answer at all.
     let poll = async || match survey::survey(&args.service, STATUS_TIMEOUT).await {
-        Ok(rows) if 3 * rows.iter().filter(|row| row.status().is_some()).count() >= 2 * rows.len() => Ok(rows),
+        Ok(rows) if have_two_thirds_answered(&rows) => Ok(rows),
         _ => survey::survey(&args.service, survey::STATUS_TIMEOUT).await,
     };
-    let mut printed = !bar.is_hidden();
+    // A visible bar already shows what the command waits for.
+    let mut is_wait_explained = !bar.is_hidden();
     loop {
         let rows = poll().await?;
         bar.set_position(rows.iter().filter(|row| has_snapshot(row, height)).count() as u64);
@@ -67,6 +72,7 @@ pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
             let text = format!("snapshot at height {height}: a quorum has it ({})", having.join(", "));
             return args.output.output.print(text.as_bytes(), &describe(&rows, height));
         }
+
         let progress = || rows.iter().map(|row| describe_progress(row, height)).collect::<Vec<_>>().join(", ");
         let now = Instant::now();
         if now >= deadline {
@@ -77,8 +83,8 @@ pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
                 progress()
             )));
         }
-        if !printed && now - started >= NOTICE_DELAY {
-            printed = true;
+        if !is_wait_explained && now - started >= NOTICE_DELAY {
+            is_wait_explained = true;
             eprintln!("lockstep: waiting for a quorum to have the snapshot at height {height}: {}", progress());
         }
         if agreement::reports(&rows).confirm(|row| may_have_skipped(&at_request, row, height)) {
@@ -96,9 +102,10 @@ fn has_snapshot(row: &Row, height: Height) -> bool {
 /// Returns whether a replica has finished an older snapshot since the request. It skips a snapshot point while it
 /// writes one, and an idle service reaches no further point by itself.
 fn may_have_skipped(at_request: &[Row], row: &Row, height: Height) -> bool {
-    let newest = |row: &Row| row.status().map(|status| status.snapshots.newest);
-    let before = at_request.iter().find(|earlier| earlier.address == row.address).and_then(newest);
-    before.zip(newest(row)).is_some_and(|(before, now)| before != now && now < Some(height))
+    let Some(earlier) = at_request.iter().find(|earlier| earlier.address == row.address) else { return false };
+    let (Some(before), Some(now)) = (earlier.status(), row.status()) else { return false };
+    let newest = now.snapshots.newest;
+    newest != before.snapshots.newest && newest < Some(height)
 }
 
 fn is_agreed(row: &Row, height: Height) -> bool {

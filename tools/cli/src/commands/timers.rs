@@ -89,19 +89,25 @@ pub async fn run(args: TimersArgs) -> Result<(), CliError> {
             return list(&args.admin.state()?, range, selection, args.limit.unwrap_or(100), format).await;
         }
     };
+
     let usage = |message: &str| Err(CliError::Usage(message.to_owned()));
-    match (names.is_empty(), args.prefix.is_some()) {
-        _ if args.after.is_some() || args.limit.is_some() => return usage("--after and --limit apply only to a list"),
-        (false, true) => return usage("pass either names or --prefix"),
-        (true, false) if !is_retry && !args.failing => {
-            return usage("name the timers, or select them with --prefix or --failing; --prefix '' selects all");
-        }
-        _ if is_retry => selection = Selection::Failing,
-        _ => {}
+    if args.after.is_some() || args.limit.is_some() {
+        return usage("--after and --limit apply only to a list");
     }
+    if !names.is_empty() && args.prefix.is_some() {
+        return usage("pass either names or --prefix");
+    }
+    let has_selection = !names.is_empty() || args.prefix.is_some() || args.failing;
+    if is_retry {
+        selection = Selection::Failing;
+    } else if !has_selection {
+        return usage("name the timers, or select them with --prefix or --failing; --prefix '' selects all");
+    }
+
     let names: Vec<Bytes> = names.iter().map(|name| format.decode(name)).collect::<Result<_, _>>()?;
     require_wasm(&args.admin.service, "timers", Access::Write).await?;
-    let (state, mut count) = (args.admin.state()?, 0);
+    let state = args.admin.state()?;
+    let mut count = 0;
     let change = async |names: Vec<Bytes>| {
         let changed =
             if is_retry { state.retry_timers(names).await } else { state.cancel_timers(names, selection).await };
@@ -111,14 +117,18 @@ pub async fn run(args: TimersArgs) -> Result<(), CliError> {
     for names in names.chunks(BATCH_MAX / 2) {
         count += change(names.to_vec()).await?;
     }
+    // Without names, the command lists the selected timers and changes them page by page.
     let mut has_more = names.is_empty();
     while has_more {
         let page = state.timers(range.clone(), selection).await?;
         let Some(last) = page.items.last() else { break };
-        (range, has_more) = (range.after(&last.name), page.has_more);
+        range = range.after(&last.name);
+        has_more = page.has_more;
         count += change(page.items.into_iter().map(|timer| timer.name).collect()).await?;
     }
-    let (verb, noun) = (if is_retry { "retried" } else { "cancelled" }, if count == 1 { "timer" } else { "timers" });
+
+    let verb = if is_retry { "retried" } else { "cancelled" };
+    let noun = if count == 1 { "timer" } else { "timers" };
     match count {
         0 if selection == Selection::Failing => Err(CliError::Unmet("no such timer is failing".to_owned())),
         0 => Err(CliError::Unmet("the state machine has set no such timer".to_owned())),
@@ -134,35 +144,50 @@ async fn list(
     format: Format,
 ) -> Result<(), CliError> {
     let is_whole = range.prefix.is_empty() && range.start.is_empty();
-    let (mut timers, mut has_more) = (Vec::new(), true);
+    let mut timers = Vec::new();
+    let mut has_more = true;
     while has_more && (timers.len() as u64) < limit {
-        range.limit = (limit - timers.len() as u64).min(BATCH_MAX as u64) as u32;
+        let remaining = limit - timers.len() as u64;
+        range.limit = remaining.min(BATCH_MAX as u64) as u32;
         let page = state.timers(range.clone(), selection).await?;
         let Some(last) = page.items.last() else { break };
-        (range, has_more) = (range.after(&last.name), page.has_more);
+        range = range.after(&last.name);
+        has_more = page.has_more;
         timers.extend(page.items);
     }
+
     let row = |timer: &Timer| {
-        let name = timer.job().filter(|_| !format.hex).map(|job| format!("({})", one_line(job)));
-        let name = name.unwrap_or_else(|| String::from_utf8_lossy(&format.cell(&timer.name)).into_owned());
+        let name = match timer.job() {
+            Some(job) if !format.hex => format!("({})", one_line(job)),
+            _ => String::from_utf8_lossy(&format.cell(&timer.name)).into_owned(),
+        };
         let or_more = if timer.failures > RETRY_DOUBLINGS_MAX { "+" } else { "" };
         [name, remaining(timer.due_in_ms), format!("{}{or_more}", timer.failures)].map(Cell::from)
     };
     let state = if selection == Selection::Failing { "failing" } else { "set" };
-    let mut text = match timers.is_empty() {
-        true if is_whole => format!("no timer is {state}"),
-        true => format!("no such timer is {state}"),
-        false => render(["NAME", "DUE IN", "FAILURES"], &Vec::from_iter(timers.iter().map(row)), has_colours()),
+    let mut text = if !timers.is_empty() {
+        let rows: Vec<_> = timers.iter().map(row).collect();
+        render(["NAME", "DUE IN", "FAILURES"], &rows, has_colours())
+    } else if is_whole {
+        format!("no timer is {state}")
+    } else {
+        format!("no such timer is {state}")
     };
-    let mut fields = Map::from_iter([("timers".to_owned(), timers.iter().map(|it| value(it, format)).collect())]);
-    if let Some(last) = timers.last().filter(|_| has_more) {
+
+    let values: Value = timers.iter().map(|timer| value(timer, format)).collect();
+    let mut fields = Map::from_iter([("timers".to_owned(), values)]);
+    if has_more && let Some(last) = timers.last() {
         fields.extend([format.field("next", &last.name)]);
-        let option = format.word(&last.name).map(|word| format!("--after={word}"));
-        text += &format!("more follow with {}", option.unwrap_or(format!("--hex --after {}", hex::encode(&last.name))));
+        let option = match format.word(&last.name) {
+            Some(word) => format!("--after={word}"),
+            None => format!("--hex --after {}", hex::encode(&last.name)),
+        };
+        text += &format!("more follow with {option}");
     }
     format.output.print(text.trim_end().as_bytes(), &fields)
 }
 
+/// Formats the time until a timer is due. From ten seconds on, it drops the milliseconds.
 fn remaining(milliseconds: u64) -> String {
     let rounded = if milliseconds < 10_000 { milliseconds } else { milliseconds / 1000 * 1000 };
     let duration = jiff::SignedDuration::try_from(Duration::from_millis(rounded)).unwrap_or(jiff::SignedDuration::MAX);

@@ -70,6 +70,7 @@ pub fn run(args: &TokenArgs) -> Result<(), CliError> {
         claims[name] = value.clone();
     }
     let token = issuer.sign(&claims);
+
     let selected: Vec<&str> = selected.iter().map(String::as_str).collect();
     let settings = Settings { issuers: vec![issuer.issuer(AUDIENCE, &selected)], ..Settings::default() };
     // This checks the sizes. The time is one at which even an expired token was valid.
