@@ -280,12 +280,15 @@ fn digest(text: &str) -> Result<Digest, &'static str> {
 
 /// Parses a duration, or a whole number of days.
 fn age(text: &str) -> Result<Duration, String> {
-    let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
-    days.map_or_else(|| duration(text), |days| Ok(Duration::from_hours(24 * u64::from(days))))
+    if let Some(days) = text.strip_suffix('d')
+        && let Ok(days) = days.parse::<u32>()
+    {
+        return Ok(Duration::from_hours(24 * u64::from(days)));
+    }
+    duration(text)
 }
 
 fn interval(text: &str) -> Result<Duration, String> {
-    Some(duration(text)?)
-        .filter(|interval| INTERVALS.contains(interval))
-        .ok_or_else(|| "expected 100ms to 1h".to_owned())
+    let interval = duration(text)?;
+    if INTERVALS.contains(&interval) { Ok(interval) } else { Err("expected 100ms to 1h".to_owned()) }
 }

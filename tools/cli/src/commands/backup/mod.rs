@@ -46,7 +46,9 @@ pub async fn run(BackupArgs { output, report, command }: BackupArgs) -> Result<(
         BackupCommand::Archive(args) => write::archive(args).await,
         BackupCommand::Restore(args) => restore::run(args).await,
     };
-    result.iter().try_for_each(|(_, value)| report.write(value))?;
+    if let Ok((_, value)) = &result {
+        report.write(value)?;
+    }
     completeness::print(output.output, result)
 }
 
@@ -92,7 +94,8 @@ fn describe_range(service: ServiceId, range: &Range) -> Value {
 /// Formats one line for each range that has more than a single backup.
 fn range_lines(ranges: &[Range]) -> String {
     let line = |range: &Range| {
-        let (since, until) = (format_time(range.since), format_time(range.until));
+        let since = format_time(range.since);
+        let until = format_time(range.until);
         format!("recoverable: heights {} to {}, {since} to {until}\n", range.first, range.last)
     };
     ranges.iter().filter(|range| range.since < range.until).map(line).collect()
@@ -103,6 +106,7 @@ pub fn show_progress() -> Progress {
     let current: Mutex<Option<(&str, ProgressBar)>> = Mutex::default();
     Progress::new(move |activity, done, total| {
         let Ok(mut current) = current.lock() else { return };
+        // A new activity first drops the bar of the previous one.
         current.take_if(|(shown, _)| *shown != activity);
         let start = || if total == 0 { progress::spinner(activity) } else { progress::bar(activity, total) };
         let (_, bar) = current.get_or_insert_with(|| (activity, start()));

@@ -17,27 +17,31 @@ use crate::output::{has_colours, progress};
 use crate::text::one_line;
 
 pub(super) async fn list(args: ListArgs) -> Result<Printed, CliError> {
-    let (store, spinner) = (args.store.open()?, progress::spinner("reading the store"));
+    let store = args.store.open()?;
+    let spinner = progress::spinner("reading the store");
     let mut listings = Vec::new();
     for all in Catalog::read_all(&store, args.stored_service).await? {
-        let (intact, chain) =
-            (all.clone().intact(&store).await?, StoredChain::list(&store, all.service).await?.ranges());
+        let intact = all.clone().intact(&store).await?;
+        let chain = StoredChain::list(&store, all.service).await?.ranges();
         listings.push(Listing { all, intact, chain });
     }
     drop(spinner);
-    let next_backup_bytes = listings.iter().filter_map(|it| it.all.backups.last()).map(Backup::bytes).max();
-    let text = match listings.is_empty() {
-        true => format!("{} has no backups", one_line(store.url())),
-        false => listings.iter().map(Listing::text).collect::<Vec<_>>().join("\n").trim_end().to_owned(),
+
+    let text = if listings.is_empty() {
+        format!("{} has no backups", one_line(store.url()))
+    } else {
+        listings.iter().map(Listing::text).collect::<Vec<_>>().join("\n").trim_end().to_owned()
     };
-    let each = |part: fn(&Listing) -> Vec<Value>| listings.iter().flat_map(part).collect::<Vec<_>>();
+    // The largest of the services' newest backups serves as an estimate of the next one.
+    let next_backup_bytes = listings.iter().filter_map(|listing| listing.all.backups.last()).map(Backup::bytes).max();
+    let of_all_services = |part: fn(&Listing) -> Vec<Value>| listings.iter().flat_map(part).collect::<Vec<_>>();
     let value = json!({
-        "backups": each(|it| it.all.backups.iter().map(|backup| it.backup(backup)).collect()),
-        "ranges": each(|it| it.intact.ranges().iter().map(|range| describe_range(it.all.service, range)).collect()),
-        "gaps": each(|it| it.intact.gaps().iter().map(|gap| it.heights(&(gap.first..=gap.last))).collect()),
-        "chain": each(|it| it.chain.iter().map(|heights| it.heights(heights)).collect()),
-        "unreadable": each(Listing::unreadable),
-        "archives": each(|it| vec![it.archive()]),
+        "backups": of_all_services(Listing::backups),
+        "ranges": of_all_services(Listing::ranges),
+        "gaps": of_all_services(Listing::gaps),
+        "chain": of_all_services(Listing::chain_ranges),
+        "unreadable": of_all_services(Listing::unreadable),
+        "archives": listings.iter().map(Listing::archive).collect::<Vec<_>>(),
         "storeNearlyFull": space::check(&store, next_backup_bytes.unwrap_or(0)),
     });
     Ok((text, value))
@@ -48,10 +52,27 @@ struct Listing {
     all: Catalog,
     /// The same without what is known to be damaged.
     intact: Catalog,
+    /// The heights that the stored certified chain covers.
     chain: Vec<RangeInclusive<Height>>,
 }
 
 impl Listing {
+    fn backups(&self) -> Vec<Value> {
+        self.all.backups.iter().map(|backup| self.backup(backup)).collect()
+    }
+
+    fn ranges(&self) -> Vec<Value> {
+        self.intact.ranges().iter().map(|range| describe_range(self.all.service, range)).collect()
+    }
+
+    fn gaps(&self) -> Vec<Value> {
+        self.intact.gaps().iter().map(|gap| self.heights(&(gap.first..=gap.last))).collect()
+    }
+
+    fn chain_ranges(&self) -> Vec<Value> {
+        self.chain.iter().map(|heights| self.heights(heights)).collect()
+    }
+
     fn backup(&self, backup: &Backup) -> Value {
         let mut value = describe(backup);
         value["damaged"] = json!(!self.intact.has(&backup.name));
@@ -59,19 +80,23 @@ impl Listing {
     }
 
     fn heights(&self, heights: &RangeInclusive<Height>) -> Value {
-        let (first, last) = (heights.start().get(), heights.end().get());
+        let first = heights.start().get();
+        let last = heights.end().get();
         json!({"service": self.all.service.to_string(), "fromHeight": first, "toHeight": last})
     }
 
     fn unreadable(&self) -> Vec<Value> {
-        let (service, errors) = (self.all.service.to_string(), self.all.unreadable.iter());
-        errors
+        let service = self.all.service.to_string();
+        self.all
+            .unreadable
+            .iter()
             .map(|(name, error)| json!({"name": name.as_str(), "service": service, "error": error.to_string()}))
             .collect()
     }
 
     /// Returns a summary, which survives when a report shortens the lists.
     fn archive(&self) -> Value {
+        // The last range of the chain counts only if it reaches the end of the archive.
         let current = self.chain.last().filter(|heights| Some(*heights.end()) >= self.all.archived_height());
         json!({
             "service": self.all.service.to_string(),
@@ -83,7 +108,8 @@ impl Listing {
 
     fn text(&self) -> String {
         let rows = self.all.backups.iter().map(|backup| {
-            let (height, digest) = (backup.height().to_string(), backup.digest().to_string());
+            let height = backup.height().to_string();
+            let digest = backup.digest().to_string();
             [backup.name.to_string(), height, format_time(backup.time), size(backup.bytes()), digest].map(Cell::from)
         });
         let table = render(["NAME", "HEIGHT", "TIME", "SIZE", "DIGEST"], &rows.collect::<Vec<_>>(), has_colours());
@@ -105,7 +131,8 @@ impl Listing {
 }
 
 pub(super) async fn verify(args: VerifyArgs) -> Result<Printed, CliError> {
-    let (store, name) = (args.store.open()?, args.name.as_ref());
+    let store = args.store.open()?;
+    let name = args.name.as_ref();
     let mut catalogs = Catalog::read_all(&store, args.stored_service).await?;
     // A restored service may reuse the names of the original, but not its digests.
     let has_digest = |catalog: &Catalog| catalog.backups.iter().any(|backup| Some(backup.digest()) == args.expect);
@@ -113,13 +140,22 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<Printed, CliError> {
         catalogs.retain(has_digest);
     }
     let catalog = select(&store, catalogs, name)?;
-    let whole = if args.replay { Point::Newest } else { Point::Backup };
-    let plan = catalog.plan(name, args.to_height.map_or(whole, |height| Point::Height(Height::new(height))));
-    let plan = plan.map_err(|error| with_advice(error, |_| "see `lockstep backup list`".to_owned()))?;
-    let (backup, digest) = (plan.backup(), plan.backup().digest().to_hex());
-    if let Some(expected) = args.expect.map(|expected| expected.to_hex()).filter(|expected| *expected != digest) {
+
+    let point = match args.to_height {
+        Some(height) => Point::Height(Height::new(height)),
+        None if args.replay => Point::Newest,
+        None => Point::Backup,
+    };
+    let plan =
+        catalog.plan(name, point).map_err(|error| with_advice(error, |_| "see `lockstep backup list`".to_owned()))?;
+    let backup = plan.backup();
+    let digest = backup.digest().to_hex();
+    if let Some(expected) = args.expect.map(|expected| expected.to_hex())
+        && expected != digest
+    {
         return Err(CliError::Failed(format!("backup {} has the digest {digest}, not {expected}", backup.name)));
     }
+
     let reached = lockstep_backup::load(&store, &plan, &show_progress()).await?.state.applied();
     let mut text = format!("backup {} of service {} is intact\ndigest {digest}", backup.name, backup.service());
     let mut value = describe(backup);
@@ -135,8 +171,11 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<Printed, CliError> {
 
 /// Returns the only service that has the backup `name`, or any backup.
 pub fn select(store: &Store, mut catalogs: Vec<Catalog>, name: Option<&Name>) -> Result<Catalog, CliError> {
-    catalogs.retain(|catalog| name.is_none_or(|name| catalog.has(name)));
-    let (url, named) = (one_line(store.url()), name.map(|name| format!(" named {name}")).unwrap_or_default());
+    if let Some(name) = name {
+        catalogs.retain(|catalog| catalog.has(name));
+    }
+    let url = one_line(store.url());
+    let named = name.map(|name| format!(" named {name}")).unwrap_or_default();
     if catalogs.len() > 1 {
         let services: Vec<String> = catalogs.iter().map(|catalog| catalog.service.to_string()).collect();
         let services = services.join(", ");

@@ -19,43 +19,62 @@ use crate::view::{Row, agreement};
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
-    let (store, name, options) = (args.store.open()?, args.name.as_ref(), &args.connection.options);
+    let store = args.store.open()?;
+    let name = args.name.as_ref();
+    let options = &args.connection.options;
     let requested = match (args.to_height, args.to_time, name) {
         (Some(height), ..) => Point::Height(Height::new(height)),
         (_, Some(time), _) => Point::Time(time),
         (.., Some(_)) => Point::Backup,
         _ => Point::Newest,
     };
-    let follows = args.follow_successors && requested == Point::Newest;
-    let mut catalogs = Catalog::read_all(&store, args.stored_service.filter(|_| !follows)).await?;
+    let follows_successors = args.follow_successors && requested == Point::Newest;
+    // A successor is another service, so following one needs the catalogs of all services.
+    let only_service = if follows_successors { None } else { args.stored_service };
+    let mut catalogs = Catalog::read_all(&store, only_service).await?;
+
     let (rows, genesis) = find_target(options).await?;
     let new = genesis.service;
     let target = recover::target(&ServiceOptions { service_id: Some(new), ..options.clone() }, &args.connection.token)?;
+
     // By the time of a repeated run, the new service may have its own backups in the store.
     if catalogs.len() > 1 {
         catalogs.retain(|catalog| catalog.service != new);
     }
-    if follows {
-        let latest = Lineage::read(&store).await?.latest(&catalogs, args.stored_service)?.or(args.stored_service);
-        catalogs.retain(|catalog| latest.is_none_or(|latest| catalog.service == latest));
+    if follows_successors {
+        let successor = Lineage::read(&store).await?.latest(&catalogs, args.stored_service)?;
+        if let Some(latest) = successor.or(args.stored_service) {
+            catalogs.retain(|catalog| catalog.service == latest);
+        }
     }
     let catalog = read::select(&store, catalogs, name)?;
-    catalog.backups.iter().try_for_each(|backup| check_target(&backup.genesis, &genesis))?;
-    let (source, allow_incomplete) = (catalog.service, args.loss.allow_incomplete);
+    for backup in &catalog.backups {
+        check_target(&backup.genesis, &genesis)?;
+    }
+    let source = catalog.service;
     let warning = if requested == Point::Newest { doubt(&store, &catalog, new).await } else { None };
+
     // An import can continue only with the state that it began with, although the store may have a newer one by now.
     let has_begun = rows.iter().filter_map(|row| row.restore.as_ref()).any(|restore| !restore.source.is_empty());
     let is_repeated = requested == Point::Newest && has_begun;
-    let chosen = if is_repeated { store.choice(source, new).await? } else { None };
-    let point = chosen.as_ref().map_or(requested, |chosen| Point::Height(chosen.height));
-    if let Some(Choice { height, missing: Some(cause) }) = chosen.clone().filter(|_| !allow_incomplete) {
+    let earlier_choice = if is_repeated { store.choice(source, new).await? } else { None };
+    let point = match &earlier_choice {
+        Some(choice) => Point::Height(choice.height),
+        None => requested,
+    };
+    let allow_incomplete = args.loss.allow_incomplete;
+    if !allow_incomplete && let Some(Choice { height, missing: Some(cause) }) = earlier_choice.clone() {
         return Err(refuse(BackupError::Incomplete { cause, reachable: height }));
     }
 
     let progress = show_progress();
     let rebuilt = lockstep_backup::rebuild(&store, catalog, name, point, allow_incomplete, &progress).await;
     let Rebuilt { loaded: Loaded { state, time, .. }, backup, damaged, missing, .. } = rebuilt.map_err(refuse)?;
-    let (height, time, missing) = (state.applied(), format_time(time), missing.or(chosen.and_then(|it| it.missing)));
+    let height = state.applied();
+    let time = format_time(time);
+    let missing = missing.or(earlier_choice.and_then(|choice| choice.missing));
+
+    // The choice is recorded before the import begins, so that a repeated run finds it.
     if point == Point::Newest
         && let Err(error) = store.record_choice(source, new, &Choice { height, missing: missing.clone() }).await
     {
@@ -68,10 +87,17 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
         .map_err(|error| CliError::Failed(one_line(error.to_string())))?;
     // The store may be read-only. Without the record, a later restore warns of the new service and does not follow it.
     let _ = store.record_successor(source, new).await;
+
     let mut text = format!("restored service {source} at height {height} ({time}) as service {new}");
-    text.extend(recover::pause_notice(&state));
-    text.extend(damaged.iter().map(|error| format!("\nnot used: {}", one_line(error))));
-    text.extend(warning.iter().map(|warning| format!("\nwarning: {warning}")));
+    if let Some(notice) = recover::pause_notice(&state) {
+        text += notice;
+    }
+    for error in &damaged {
+        text += &format!("\nnot used: {}", one_line(error));
+    }
+    if let Some(warning) = &warning {
+        text += &format!("\nwarning: {warning}");
+    }
     let value = json!({
         "service": new.to_string(),
         "sourceService": source.to_string(),

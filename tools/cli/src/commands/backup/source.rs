@@ -26,18 +26,26 @@ impl Source {
         let (rows, genesis) = find(&self.options).await?;
         let configuration = agreement::require_membership(&rows)?.configuration.clone();
         // A faulty replica may be posing as other voters. A signed read settles that, but costs a block.
-        let admin = if rows.iter().any(|row| row.is_contested) { self.options.signed_admin()? } else { None };
-        let (mut voters, mut times) = (Vec::new(), BTreeMap::new());
+        let is_contested = rows.iter().any(|row| row.is_contested);
+        let admin = if is_contested { self.options.signed_admin()? } else { None };
+
+        let mut voters = Vec::new();
+        let mut times = BTreeMap::new();
         for Row { address, response, time, .. } in rows {
             let Ok(status) = response else { continue };
-            times.extend(time.map(|time| (status.replica, time)));
-            voters.push((self.options.admin(&address, Some(&self.token)).map_err(CliError::failed)?, status));
+            if let Some(time) = time {
+                times.insert(status.replica, time);
+            }
+            let client = self.options.admin(&address, Some(&self.token)).map_err(CliError::failed)?;
+            voters.push((client, status));
         }
         let epochs = known_epochs(&self.options, &genesis);
         let survey = Survey::new(genesis, configuration, voters).with_epochs(epochs).with_times(&times);
+
         let Some(admin) = admin else { return Ok(survey) };
         // A service that commits nothing still has blocks to read.
-        Ok(survey.with_proven_height(timeout(STATUS_TIMEOUT, admin.height()).await.ok().and_then(Result::ok)))
+        let proven_height = timeout(STATUS_TIMEOUT, admin.height()).await.ok().and_then(Result::ok);
+        Ok(survey.with_proven_height(proven_height))
     }
 
     async fn commit_snapshot_point(&self) -> Result<Height, CliError> {
@@ -63,13 +71,18 @@ pub async fn find(options: &ServiceOptions) -> Result<(Vec<Row>, Genesis), CliEr
     let mut rows = survey::survey(options, options.timeout.min(STATUS_TIMEOUT)).await?;
     view::check_reachable(&rows, &options.endpoints())?;
     view::check_any_service_id(&rows, options.service_id)?;
+
     let expected = options.credentials.as_ref().map(|credentials| credentials.genesis().service).or(options.service_id);
-    rows.retain(|row| expected.is_none_or(|expected| row.status().and_then(|status| status.service) == Some(expected)));
+    if let Some(expected) = expected {
+        rows.retain(|row| row.status().and_then(|status| status.service) == Some(expected));
+    }
     let unknown = || CliError::failed("too few replicas report the service's genesis; run `lockstep why` for details");
     let genesis = agreement::genesis(&rows).ok_or_else(unknown)?;
+
     // The credentials, and not the replicas, say which fault model protects the backup.
-    let is_other = |row: &Row| row.status().and_then(|status| status.genesis.as_ref()).is_some_and(|it| it != genesis);
-    if options.credentials.as_ref().is_some_and(|it| it.genesis() != genesis) || rows.iter().any(is_other) {
+    let credentials_differ = options.credentials.as_ref().is_some_and(|credentials| credentials.genesis() != genesis);
+    let mut reported = rows.iter().filter_map(|row| row.status()?.genesis.as_ref());
+    if credentials_differ || reported.any(|other| other != genesis) {
         return Err(CliError::Usage(
             "the endpoints and credentials name more than one service; pass --service-id".to_owned(),
         ));

@@ -11,9 +11,10 @@ const MARGIN_BYTES_MAX: u64 = 4 << 30;
 /// Returns a line for standard error if another backup of `backup_bytes` could leave too little space.
 pub(super) fn warning(store: &Store, backup_bytes: u64) -> Option<String> {
     let system = rustix::fs::statvfs(store.directory()?).ok()?;
-    let [free, total] = [system.f_bavail, system.f_blocks].map(|blocks| blocks.saturating_mul(system.f_frsize));
-    let (free, total) = if is_nearly_full(free, total, backup_bytes) {
-        (size(free), size(total))
+    let free_bytes = system.f_bavail.saturating_mul(system.f_frsize);
+    let total_bytes = system.f_blocks.saturating_mul(system.f_frsize);
+    let (free, total) = if is_nearly_full(free_bytes, total_bytes, backup_bytes) {
+        (size(free_bytes), size(total_bytes))
     } else if system.f_favail < system.f_files / 10 {
         // An archive of a quiet service has many small files.
         (system.f_favail.to_string(), format!("{} inodes", system.f_files))
@@ -26,12 +27,15 @@ pub(super) fn warning(store: &Store, backup_bytes: u64) -> Option<String> {
 
 /// Prints the [`warning`], and returns whether there is one.
 pub(super) fn check(store: &Store, backup_bytes: u64) -> bool {
-    warning(store, backup_bytes).inspect(|line| eprintln!("lockstep: {line}")).is_some()
+    let Some(line) = warning(store, backup_bytes) else { return false };
+    eprintln!("lockstep: {line}");
+    true
 }
 
 fn is_nearly_full(free: u64, total: u64, backup_bytes: u64) -> bool {
+    let margin = (total / 10).min(MARGIN_BYTES_MAX);
     // Some network file systems report no size.
-    total > 0 && free.saturating_sub(backup_bytes) < (total / 10).min(MARGIN_BYTES_MAX)
+    total > 0 && free.saturating_sub(backup_bytes) < margin
 }
 
 #[cfg(test)]

@@ -18,9 +18,10 @@ use crate::signals::Signals;
 use crate::text::one_line;
 
 pub(super) async fn create(args: CreateArgs) -> Result<Printed, CliError> {
-    let (source, store) =
-        (Source::new(&args.connection.options, &args.connection.token)?, args.store.open_or_create()?);
+    let source = Source::new(&args.connection.options, &args.connection.token)?;
+    let store = args.store.open_or_create()?;
     let created = lockstep_backup::create(&store, &source, args.name, &show_progress()).await?;
+
     let Created { backup, uploaded_bytes, existed, locked_until, .. } = created;
     let locked_until = locked_until.map(|time| format!("{time:.3}"));
     let mut text = format!(
@@ -34,7 +35,9 @@ pub(super) async fn create(args: CreateArgs) -> Result<Printed, CliError> {
         size(uploaded_bytes),
         backup.digest().to_hex()
     );
-    text.extend(locked_until.iter().map(|time| format!("\nlocked until {time}")));
+    if let Some(time) = &locked_until {
+        text += &format!("\nlocked until {time}");
+    }
     let mut value = describe(&backup);
     value["lockedUntil"] = json!(locked_until);
     value["uploadedBytes"] = json!(uploaded_bytes);
@@ -44,9 +47,11 @@ pub(super) async fn create(args: CreateArgs) -> Result<Printed, CliError> {
 }
 
 pub(super) async fn archive(args: ArchiveArgs) -> Result<Printed, CliError> {
-    let (source, store) =
-        (Source::new(&args.connection.options, &args.connection.token)?, args.store.open_or_create()?);
-    let (mut signals, spinner) = (Signals::new()?, progress::spinner("archiving"));
+    let source = Source::new(&args.connection.options, &args.connection.token)?;
+    let store = args.store.open_or_create()?;
+    let mut signals = Signals::new()?;
+    let spinner = progress::spinner("archiving");
+
     let has_warned = Cell::new(false);
     let observe = |event: ArchiveEvent<'_>| {
         let line = match event {
@@ -63,9 +68,11 @@ pub(super) async fn archive(args: ArchiveArgs) -> Result<Printed, CliError> {
             ArchiveEvent::Retrying(error) => format!("warning: {}; retrying", one_line(error.to_string())),
             ArchiveEvent::Archived(height, time) => {
                 spinner.set_prefix(format!("archived up to height {height} and {}", format_time(time)));
+                // Warn once each time that the store becomes nearly full.
                 let warning = space::warning(&store, 0);
-                match (has_warned.replace(warning.is_some()), warning) {
-                    (false, Some(warning)) => warning,
+                let had_warned = has_warned.replace(warning.is_some());
+                match warning {
+                    Some(warning) if !had_warned => warning,
                     _ => return,
                 }
             }
@@ -73,11 +80,13 @@ pub(super) async fn archive(args: ArchiveArgs) -> Result<Printed, CliError> {
         };
         spinner.suspend(|| eprintln!("lockstep: {line}"));
     };
+
     let stop = async { _ = signals.next().await };
     let options =
         ArchiveOptions { interval: args.interval, chain: args.chain, allow_incomplete: args.loss.allow_incomplete };
     let Archived { service, reached, missing, .. } =
         lockstep_backup::archive(&store, &source, options, &observe, stop).await?;
+
     let (height, time) = reached.map(|(height, time)| (height.get(), format_time(time))).unzip();
     let text = match height.zip(time.as_ref()) {
         Some((height, time)) => format!("archived service {service} up to height {height} and {time}"),
@@ -88,24 +97,31 @@ pub(super) async fn archive(args: ArchiveArgs) -> Result<Printed, CliError> {
 }
 
 pub(super) async fn prune(args: PruneArgs) -> Result<Printed, CliError> {
-    let (store, mut retention) = (args.store.open()?, Retention::default());
-    (retention.keep, retention.keep_for) = (args.keep, args.keep_for);
+    let store = args.store.open()?;
+    let mut retention = Retention::default();
+    retention.keep = args.keep;
+    retention.keep_for = args.keep_for;
     retention.name_prefix = args.name_prefix.unwrap_or_default();
     remove(&store, args.stored_service, &Removal::Expired(retention), args.dry_run).await
 }
 
 pub(super) async fn delete(args: DeleteArgs) -> Result<Printed, CliError> {
     let store = args.store.open()?;
-    let catalog = read::select(&store, Catalog::read_all(&store, args.stored_service).await?, args.names.first())?;
+    let catalogs = Catalog::read_all(&store, args.stored_service).await?;
+    let catalog = read::select(&store, catalogs, args.names.first())?;
     remove(&store, catalog.service, &Removal::Named { names: args.names, force: args.force }, args.dry_run).await
 }
 
 async fn remove(store: &Store, service: ServiceId, removal: &Removal, dry_run: bool) -> Result<Printed, CliError> {
     let _spinner = progress::spinner("pruning");
-    let (verb, Pruned { backups, chunks, segments, ranges, versions_kept, .. }) = match dry_run {
-        true => ("would remove", lockstep_backup::preview(store, service, removal).await?),
-        false => ("removed", lockstep_backup::prune(store, service, removal).await?),
+    let pruned = if dry_run {
+        lockstep_backup::preview(store, service, removal).await?
+    } else {
+        lockstep_backup::prune(store, service, removal).await?
     };
+
+    let Pruned { backups, chunks, segments, ranges, versions_kept, .. } = pruned;
+    let verb = if dry_run { "would remove" } else { "removed" };
     let names: Vec<&str> = backups.iter().map(Name::as_str).collect();
     let mut text: String = names.iter().map(|name| format!("{verb} backup {name}\n")).collect();
     text += &range_lines(&ranges);

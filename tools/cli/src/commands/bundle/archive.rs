@@ -88,8 +88,15 @@ impl Archive {
         let name = file.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         let directory = name.trim_end_matches(".gz").trim_end_matches(".tgz").trim_end_matches(".tar").to_owned();
         let tar = tar::Builder::new(GzEncoder::new(out, Compression::default()));
-        let (entries, missing) = (Vec::new(), Vec::new());
-        Ok(Archive { file: file.to_owned(), directory, tar, redactor, seconds, entries, missing })
+        Ok(Archive {
+            file: file.to_owned(),
+            directory,
+            tar,
+            redactor,
+            seconds,
+            entries: Vec::new(),
+            missing: Vec::new(),
+        })
     }
 
     /// Redacts `text` and adds it as a file.
@@ -152,7 +159,8 @@ impl Archive {
 
     /// Records an item that could not be collected.
     pub fn note_missing(&mut self, what: &str, why: &str) {
-        let (what, why) = (self.redactor.text(what), self.redactor.text(why));
+        let what = self.redactor.text(what);
+        let why = self.redactor.text(why);
         self.missing.push(MissingItem { what, why });
     }
 

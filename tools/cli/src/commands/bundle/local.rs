@@ -30,14 +30,15 @@ pub async fn run(args: BundleArgs) -> Result<(), CliError> {
 fn select_directory(given: Option<PathBuf>, services: &Path) -> Result<PathBuf, CliError> {
     let is_service_dir = |directory: &Path| directory.join("service.json").is_file();
     if let Some(given) = given {
-        return match is_service_dir(&given) {
-            true => Ok(given),
-            false => Err(CliError::Usage(format!(
-                "{} is not a `lockstep dev` data directory: it has no service.json; check --data-dir",
-                given.display()
-            ))),
-        };
+        if is_service_dir(&given) {
+            return Ok(given);
+        }
+        return Err(CliError::Usage(format!(
+            "{} is not a `lockstep dev` data directory: it has no service.json; check --data-dir",
+            given.display()
+        )));
     }
+
     let entries = fs::read_dir(services).into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(|path| is_service_dir(path)).collect();
     found.sort();
@@ -60,15 +61,20 @@ fn gather(directory: &Path, rows: Vec<Row>, file: Option<PathBuf>) -> Result<Con
     // The token is read only so that it can be redacted.
     let token = fs::read_to_string(directory.join("admin-token")).ok();
     let mut archive = begin(file, &name, Redactor::new(token))?;
+
     let rows = &own_replicas(&mut archive, service_of(directory), rows);
     add_replicas(&mut archive, rows, &why::of_replicas(rows, &Context::local()))?;
-    let resource = fs::read_to_string(directory.join("service.json")).map_err(|error| error.to_string());
-    let resource = resource.and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string()));
+    let resource = read_json(&directory.join("service.json"));
     let resource = resource.map(|value| format!("{:#}", archive.redactor().object(value)));
     archive.add_or_note_missing("service.json", resource)?;
     archive.add("files.txt", &listing(directory))?;
     add_logs(&mut archive, directory)?;
     archive.finish()
+}
+
+fn read_json(path: &Path) -> Result<serde_json::Value, String> {
+    let text = fs::read_to_string(path).map_err(|error| error.to_string())?;
+    serde_json::from_str(&text).map_err(|error| error.to_string())
 }
 
 /// Drops the replicas that belong to a different service than the directory, which happens if the endpoints are wrong.
@@ -79,20 +85,21 @@ fn own_replicas(archive: &mut Archive, service: Result<ServiceId, String>, rows:
         Err(why) => {
             let consequence = "the directory's service is unknown, so all bootstrapped replicas are omitted";
             archive.note_missing("genesis", &format!("{why}; {consequence}"));
-            return rows.into_iter().filter(|row| row.status().is_none_or(|status| status.service.is_none())).collect();
+            let has_no_service = |row: &Row| row.status().and_then(|status| status.service).is_none();
+            return rows.into_iter().filter(has_no_service).collect();
         }
     };
     let mut own_replicas = Vec::new();
     for row in rows {
-        match row.status().and_then(|status| status.service).filter(|other| *other != service) {
-            None => own_replicas.push(row),
-            Some(other) => archive.note_missing(
+        match row.status().and_then(|status| status.service) {
+            Some(other) if other != service => archive.note_missing(
                 &format!("replicas/{}.status.json", row.address.replace(':', "_")),
                 &format!(
                     "the replica belongs to service {other}, but the directory holds {service}; check --endpoints and \
                      --data-dir"
                 ),
             ),
+            _ => own_replicas.push(row),
         }
     }
     own_replicas
@@ -129,7 +136,8 @@ fn listing(directory: &Path) -> String {
             }
         }
     }
-    lines.sort_by(|a, b| a[12..].cmp(&b[12..]));
+    // Sort by path, which follows the 12 columns of the size.
+    lines.sort_by(|one, other| one[12..].cmp(&other[12..]));
     lines.concat()
 }
 

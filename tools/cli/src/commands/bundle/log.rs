@@ -49,8 +49,10 @@ impl Log {
         }
         let from = clean.floor_char_boundary(from);
         // Start at a line boundary.
-        let line = clean[from..].find('\n').map_or(clean.len(), |index| from + index + 1);
-        clean[line..].to_owned()
+        match clean[from..].split_once('\n') {
+            Some((_, whole_lines)) => whole_lines.to_owned(),
+            None => String::new(),
+        }
     }
 }
 

@@ -57,9 +57,11 @@ pub struct BundleArgs {
 /// Fails if the archive cannot be written.
 pub fn begin(file: Option<PathBuf>, service: &str, redactor: Redactor) -> Result<Archive, CliError> {
     let now = Timestamp::now();
-    let name = || PathBuf::from(format!("lockstep-bundle-{service}-{}.tar.gz", now.strftime("%Y%m%dT%H%M%SZ")));
-    let mut archive =
-        Archive::create(&file.unwrap_or_else(name), redactor, u64::try_from(now.as_second()).unwrap_or_default())?;
+    let file = file.unwrap_or_else(|| {
+        PathBuf::from(format!("lockstep-bundle-{service}-{}.tar.gz", now.strftime("%Y%m%dT%H%M%SZ")))
+    });
+    let seconds = u64::try_from(now.as_second()).unwrap_or_default();
+    let mut archive = Archive::create(&file, redactor, seconds)?;
     let version = env!("CARGO_PKG_VERSION");
     archive.add("versions.txt", &format!("collected at {now} by lockstep {version}\n{}\n", std::env::consts::OS))?;
     Ok(archive)
@@ -74,8 +76,11 @@ pub fn add_replicas(archive: &mut Archive, rows: &[Row], diagnosis: &Diagnosis) 
     archive.add("status.txt", &crate::commands::status::table::table(rows, false))?;
     let newest = view::membership(rows);
     for row in rows {
-        let name = row.address.split(['.', ':']).next().filter(|_| row.address.contains(".svc:"));
-        let name = name.map_or_else(|| row.name().replace(':', "_"), str::to_owned);
+        // On Kubernetes, the first label of the address is the name of the pod.
+        let name = match row.address.split(['.', ':']).next() {
+            Some(pod) if row.address.contains(".svc:") => pod.to_owned(),
+            _ => row.name().replace(':', "_"),
+        };
         let file = format!("replicas/{name}.status.json");
         match &row.response {
             Ok(_) => {

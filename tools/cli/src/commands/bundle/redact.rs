@@ -55,12 +55,15 @@ const COLOURS: &str = r"(?:\x1b|\\+u001b)\[[0-9;]*m";
 /// Redacts known secrets and text that looks like a secret.
 #[derive(Clone)]
 pub struct Redactor {
+    /// The known secrets, each in all its [`encodings`].
     known: Vec<String>,
-    forms: Vec<Regex>,
+    formats: Vec<Regex>,
     colours: Regex,
     key_end: Regex,
     name_patterns: Vec<Regex>,
+    /// Matches a field name that ends with the name of a secret.
     name: Regex,
+    /// Matches a command-line option that takes a secret, such as `--admin-token`.
     flag: Regex,
 }
 
@@ -72,7 +75,7 @@ impl Redactor {
         let known = known.into_iter().map(|value| value.trim().to_owned());
         Redactor {
             known: known.filter(|value| value.len() >= KNOWN_BYTES_MIN).flat_map(|value| encodings(&value)).collect(),
-            forms: FORMAT_PATTERNS.iter().map(|form| regex(form)).collect(),
+            formats: FORMAT_PATTERNS.iter().map(|pattern| regex(pattern)).collect(),
             colours: regex(COLOURS),
             key_end: regex(KEY_END),
             name_patterns: NAME_PATTERNS.iter().map(|pattern| named(pattern)).collect(),
@@ -87,8 +90,8 @@ impl Redactor {
         for value in &self.known {
             text = text.replace(value, REDACTED);
         }
-        for form in &self.forms {
-            text = form.replace_all(&text, format!("${{1}}{REDACTED}")).into_owned();
+        for pattern in &self.formats {
+            text = pattern.replace_all(&text, format!("${{1}}{REDACTED}")).into_owned();
         }
         text = self.without_key_ends(&text);
         for (index, pattern) in self.name_patterns.iter().enumerate() {
@@ -99,7 +102,8 @@ impl Redactor {
 
     /// Redacts the remains of private keys whose beginning was cut off.
     fn without_key_ends(&self, text: &str) -> String {
-        let (mut clean, mut from) = (String::new(), 0);
+        let mut clean = String::new();
+        let mut from = 0;
         for end in self.key_end.find_iter(text) {
             let begin = text.floor_char_boundary(end.start().saturating_sub(KEY_BYTES_MAX)).max(from);
             clean += &text[from..begin];
@@ -143,6 +147,7 @@ impl Redactor {
                 }
             }
             Value::Array(items) => {
+                // In a list of arguments, a secret is the item after its option.
                 let mut after_flag = false;
                 for item in items {
                     let is_flag = item.as_str().is_some_and(|text| self.flag.is_match(text));
@@ -168,6 +173,7 @@ fn is_copy(name: &str) -> bool {
 /// Returns `value` and its base64 encodings at each of the three possible byte alignments.
 fn encodings(value: &str) -> Vec<String> {
     let mut encodings = vec![value.to_owned()];
+    // Each pair is a number of bytes before the value, and the number of characters that those bytes affect.
     for (before, skipped) in [(0, 0), (1, 2), (2, 3)] {
         let bytes = [&vec![0; before], value.as_bytes()].concat();
         // Drop the characters that also encode bits of the neighbouring bytes.
@@ -181,7 +187,10 @@ fn encodings(value: &str) -> Vec<String> {
 
 /// Redacts the value after each match of `pattern`.
 fn without_values(text: &str, pattern: &Regex, allow_spaces: bool) -> String {
-    let (mut clean, mut from, mut search_from) = (String::new(), 0, 0);
+    let mut clean = String::new();
+    // The text before `from` has been copied to `clean`, or redacted.
+    let mut from = 0;
+    let mut search_from = 0;
     while let Some(found) = pattern.captures_at(text, search_from) {
         let whole = found.get(0).expect("a match");
         let start = found.get(1).map_or(whole.end(), |kept| kept.end());
@@ -189,19 +198,29 @@ fn without_values(text: &str, pattern: &Regex, allow_spaces: bool) -> String {
         if text[start..].starts_with(REDACTED) {
             continue;
         }
+
+        // In a line such as `- db.password: two words`, the name is a YAML key, and its value is the rest of the line.
         let line = text[..whole.start()].rfind('\n').map_or(0, |index| index + 1);
         let before = text[line..whole.start()].trim_start().trim_start_matches("- ");
-        let is_first = before.chars().all(|c| c.is_alphanumeric() || "_.-/\"'".contains(c));
-        let whole_line =
-            is_first && whole.as_str().trim_end_matches([' ', '\t']).ends_with(':') && whole.end() == start;
-        let found = match allow_spaces && !text[start..].starts_with(['"', '\'', '\\']) {
-            true => Some(start..start + text[start..].find(['"', '\r', '\n']).unwrap_or(text.len() - start)),
-            false => value::span(text, line, start, whole_line),
+        let starts_line = before.chars().all(|character| character.is_alphanumeric() || "_.-/\"'".contains(character));
+        let ends_with_colon = whole.as_str().trim_end_matches([' ', '\t']).ends_with(':');
+        let whole_line = starts_line && ends_with_colon && whole.end() == start;
+
+        let rest = &text[start..];
+        let is_quoted = rest.starts_with(['"', '\'', '\\']);
+        let span = if allow_spaces && !is_quoted {
+            let length = rest.find(['"', '\r', '\n']).unwrap_or(rest.len());
+            Some(start..start + length)
+        } else {
+            value::span(text, line, start, whole_line)
         };
-        if let Some(value) = found.filter(|value| !value.is_empty()) {
+        if let Some(value) = span
+            && !value.is_empty()
+        {
             clean += &text[from..value.start];
             clean += REDACTED;
-            (from, search_from) = (value.end, value.end);
+            from = value.end;
+            search_from = value.end;
         }
     }
     clean + &text[from..]

@@ -22,8 +22,17 @@ pub struct Audit {
 
 impl Audit {
     pub fn new(genesis: &Genesis) -> Self {
-        let (service, verifier, history) = (genesis.service, Ed25519::default(), History::new(genesis));
-        Audit { service, verifier, known: history.clone(), history, first: None, last: None, frames: 0, requests: 0 }
+        let history = History::new(genesis);
+        Audit {
+            service: genesis.service,
+            verifier: Ed25519::default(),
+            known: history.clone(),
+            history,
+            first: None,
+            last: None,
+            frames: 0,
+            requests: 0,
+        }
     }
 
     /// Returns the verified membership changes.
@@ -58,7 +67,11 @@ impl Audit {
         let block = &certified.block;
         let body = self.check_link(block.header()).and_then(|()| self.check_signatures(certified));
         let body = body.map_err(|cause| format!("block {} is invalid: {cause}", block.height()))?;
-        if block.header().change.is_some() && block.header().epoch == self.history.newest().epoch() {
+
+        // An export lists its changes before its blocks, so the history may have this block's change already.
+        let ends_newest_epoch =
+            block.header().change.is_some() && block.header().epoch == self.history.newest().epoch();
+        if ends_newest_epoch {
             self.add_change(&EpochChange { header: *block.header(), certificate: certified.certificate.clone() })?;
         }
         self.first.get_or_insert(block.height());
@@ -73,28 +86,39 @@ impl Audit {
         if header.service != self.service {
             return Err(format!("it belongs to service {}", header.service));
         }
+
         let parent = match self.last {
             Some((last, hash)) => Some((last.height, hash)),
-            None => (header.height.get() <= 1).then_some((Height::ZERO, BlockRef::GENESIS.hash)),
+            None if header.height.get() <= 1 => Some((Height::ZERO, BlockRef::GENESIS.hash)),
+            // An audit that starts within the chain has no parent for its first block.
+            None => None,
         };
-        match parent {
-            Some((height, _)) if header.height <= height => {
+        if let Some((height, hash)) = parent {
+            if header.height <= height {
                 return Err(format!("it follows block {height}; pass the files oldest first, without overlaps"));
             }
-            Some((height, _)) if header.height != height.next() => return Err(format!("it follows block {height}")),
-            Some((height, hash)) if header.parent != hash => return Err(format!("its parent is not block {height}")),
-            _ => {}
+            if header.height != height.next() {
+                return Err(format!("it follows block {height}"));
+            }
+            if header.parent != hash {
+                return Err(format!("its parent is not block {height}"));
+            }
         }
+
         // The voters of an epoch can still sign after it has ended, so the heights of the changes bound them.
         let end_of = |epoch: Epoch| self.history.end_of(epoch).or(self.known.end_of(epoch)).map(|change| change.header);
-        let began = (header.epoch > Epoch::FIRST).then(|| end_of(Epoch::new(header.epoch.get() - 1))).flatten();
-        let is_late = |end: BlockHeader| end != *header && (header.height >= end.height || header.change.is_some());
-        if began.is_some_and(|began| header.height <= began.height) || end_of(header.epoch).is_some_and(is_late) {
+        let previous_end = if header.epoch > Epoch::FIRST { end_of(Epoch::new(header.epoch.get() - 1)) } else { None };
+        let is_early = previous_end.is_some_and(|end| header.height <= end.height);
+        // Apart from the block that ends the epoch, each of its blocks is lower and has no membership change.
+        let is_late = end_of(header.epoch)
+            .is_some_and(|end| end != *header && (header.height >= end.height || header.change.is_some()));
+        if is_early || is_late {
             return Err(format!("it lies outside of its epoch {}", header.epoch.get()));
         }
         Ok(())
     }
 
+    /// Checks the certificate against the voters of the block's epoch, and the clients' signatures in the body.
     fn check_signatures(&self, CertifiedBlock { block, certificate }: &CertifiedBlock) -> Result<Body, String> {
         let epoch = block.header().epoch;
         let configuration = self.history.configuration(epoch);
@@ -109,17 +133,27 @@ impl Audit {
 
     /// Returns the heights of the verified blocks.
     pub fn heights(&self) -> Option<RangeInclusive<Height>> {
-        Some(self.first?..=self.last?.0.height)
+        let (last, _) = self.last?;
+        Some(self.first?..=last.height)
     }
 
     /// Says which of the blocks from `from` to `to` were not verified. Without bounds, any one block suffices.
     pub fn missing(&self, from: Option<u64>, to: Option<u64>) -> Option<String> {
         let Some(heights) = self.heights() else { return Some("there are no blocks".to_owned()) };
-        let (first, last) = (heights.start().get(), heights.end().get());
-        let before = from.filter(|from| *from < first).map(|from| format!("{from} to {}", first - 1));
-        let after = to.filter(|to| *to > last).map(|to| format!("{} to {to}", last + 1));
-        let runs: Vec<String> = before.into_iter().chain(after).collect();
-        (!runs.is_empty()).then(|| format!("blocks {} are missing", runs.join(" and ")))
+        let first = heights.start().get();
+        let last = heights.end().get();
+        let mut gaps = Vec::new();
+        if let Some(from) = from
+            && from < first
+        {
+            gaps.push(format!("{from} to {}", first - 1));
+        }
+        if let Some(to) = to
+            && to > last
+        {
+            gaps.push(format!("{} to {to}", last + 1));
+        }
+        if gaps.is_empty() { None } else { Some(format!("blocks {} are missing", gaps.join(" and "))) }
     }
 
     /// Describes what has been verified.
@@ -128,7 +162,8 @@ impl Audit {
             Some(heights) => format!("blocks {} to {}", heights.start(), heights.end()),
             None => "no blocks".to_owned(),
         };
-        let (service, requests, changes) = (self.service, self.requests, self.changes());
+        let Audit { service, requests, .. } = self;
+        let changes = self.changes();
         format!("{blocks} of service {service} (signed requests: {requests}, membership changes: {changes})")
     }
 

@@ -47,6 +47,8 @@ impl Source {
             let replica = service.admin(&row.address, token).map_err(CliError::failed)?;
             source.replicas.push(replica.with_timeout(service.timeout));
         }
+
+        // Each replica continues where the one before it has stopped, until the changes reach the wanted epoch.
         let mut errors = Vec::new();
         for replica in &source.replicas {
             if let Err(cause) = fetch_changes(replica, &mut source.audit).await {
@@ -69,36 +71,53 @@ impl Source {
         to: Height,
         mut sink: impl FnMut(CertifiedBlock, Body) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        let (mut after, mut errors) = (from.prev(), Vec::new());
+        // The last block that has been delivered or skipped.
+        let mut after = from.prev();
+        // One error for each replica that has failed to deliver the next block. The next replica in the list is asked.
+        let mut errors = Vec::new();
         while after < to {
             let Some(replica) = self.replicas.get(errors.len()) else {
-                // A gap is acceptable only before the first block.
-                match self.bases.range(after.next()..).next().filter(|_| self.audit.heights().is_none()) {
-                    Some(base) => (after, errors) = (*base, Vec::new()),
-                    None => return Err(undelivered(after.next(), &errors)),
+                // All have failed, so skip to the next height at which a log begins. Such a gap is acceptable only
+                // before the first block.
+                let has_started = self.audit.heights().is_some();
+                match self.bases.range(after.next()..).next() {
+                    Some(base) if !has_started => after = *base,
+                    _ => return Err(undelivered(after.next(), &errors)),
                 }
+                errors.clear();
                 continue;
             };
-            let (before, mut cause) = (after, "it does not have the block".to_owned());
+
+            let asked_after = after;
+            let mut cause = "it does not have the block".to_owned();
             match replica.blocks(after).await {
                 Err(error) => cause = describe(error),
                 Ok(page) => {
                     for certified in page.blocks.into_iter().take(to.above(after) as usize) {
-                        let body = match certified.block.height() == after.next() {
-                            true => self.audit.add_block(&certified),
-                            false => Err(format!("it sent block {}", certified.block.height())),
+                        let verified = if certified.block.height() == after.next() {
+                            self.audit.add_block(&certified)
+                        } else {
+                            Err(format!("it sent block {}", certified.block.height()))
                         };
-                        let Ok(body) = body.map_err(|invalid| cause = warn(replica, invalid)) else { break };
-                        sink(certified, body)?;
+                        match verified {
+                            Ok(body) => sink(certified, body)?,
+                            Err(invalid) => {
+                                warn_of_invalid_data(replica, &invalid);
+                                cause = invalid;
+                                break;
+                            }
+                        }
                         after = after.next();
                     }
                 }
             }
-            if after == before {
+
+            if after == asked_after {
                 errors.push(format!("{} ({})", replica.address(), one_line(cause)));
             } else {
-                // Stay with the replica that delivers.
-                self.replicas.rotate_left(std::mem::take(&mut errors).len());
+                // Stay with the replica that delivers, by moving those that have failed to the end of the list.
+                self.replicas.rotate_left(errors.len());
+                errors.clear();
             }
         }
         Ok(())
@@ -111,7 +130,9 @@ async fn fetch_changes(replica: &AdminClient, audit: &mut Audit) -> Result<(), S
         if changes.is_empty() {
             return Ok(());
         }
-        changes.iter().try_for_each(|change| audit.add_change(change))?;
+        for change in &changes {
+            audit.add_change(change)?;
+        }
     }
 }
 
@@ -122,9 +143,8 @@ fn describe(error: AdminError) -> String {
     }
 }
 
-fn warn(replica: &AdminClient, cause: String) -> String {
+fn warn_of_invalid_data(replica: &AdminClient, cause: &str) {
     eprintln!("lockstep: warning: replica {} sent invalid data: {cause}", replica.address());
-    cause
 }
 
 fn undelivered(height: Height, errors: &[String]) -> CliError {

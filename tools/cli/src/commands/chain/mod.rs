@@ -111,10 +111,12 @@ impl RangeArgs {
         let (rows, genesis) = genesis::survey(&self.service, "chain").await?;
         let source = Source::open(&self.service, &rows, &genesis, Some(&self.token.token()?)).await?;
         let to = self.to.map_or(source.head, Height::new).min(source.head);
-        match self.from.filter(|from| *from > to.get()) {
-            Some(from) => Err(CliError::Usage(format!("--from {from} is above the last block, {to}"))),
-            None => Ok((source, genesis, to)),
+        if let Some(from) = self.from
+            && from > to.get()
+        {
+            return Err(CliError::Usage(format!("--from {from} is above the last block, {to}")));
         }
+        Ok((source, genesis, to))
     }
 }
 
@@ -139,11 +141,15 @@ async fn show(range: &RangeArgs, output: Output) -> Result<(), CliError> {
     }
     let print = |block, body| Ok(std::io::stdout().write_all(render(output, &block, &body)?.as_bytes())?);
     source.blocks(Height::new(from), to, print).await?;
-    let is_exact = range.from.or(range.to).is_some() && !range.loss.allow_incomplete;
-    match source.audit.missing(range.from, range.to).filter(|_| is_exact) {
-        Some(missing) => Err(CliError::Failed(format!("{missing}; {RANGE_ADVICE}"))),
-        None => Ok(()),
+
+    let has_bounds = range.from.is_some() || range.to.is_some();
+    if has_bounds
+        && !range.loss.allow_incomplete
+        && let Some(missing) = source.audit.missing(range.from, range.to)
+    {
+        return Err(CliError::Failed(format!("{missing}; {RANGE_ADVICE}")));
     }
+    Ok(())
 }
 
 /// Formats a line of the table. The widths are fixed, because the blocks are printed as they arrive.
@@ -197,12 +203,14 @@ fn time(millis: u64) -> String {
 async fn export(path: &Path, range: &RangeArgs) -> Result<Printed, CliError> {
     let file = NewFile::reserve(path)?;
     let (mut source, genesis, to) = range.open().await?;
+
     let failed = |error| file.failed(&error);
     let mut writer = ChainWriter::new(BufWriter::new(file.as_file()), genesis.service).map_err(failed)?;
     for change in source.audit.history().changes_from(Epoch::FIRST) {
         writer.write(&Record::Change(Box::new(change.clone()))).map_err(failed)?;
     }
-    let (from, bar) = (range.from.unwrap_or(1), progress::bar("blocks", to.get()));
+    let from = range.from.unwrap_or(1);
+    let bar = progress::bar("blocks", to.get());
     let write = |certified: CertifiedBlock, _| {
         bar.set_position(certified.block.height().get());
         writer.write(&Record::Block(certified)).map_err(failed)
@@ -210,12 +218,14 @@ async fn export(path: &Path, range: &RangeArgs) -> Result<Printed, CliError> {
     source.blocks(Height::new(from), to, write).await?;
     drop(bar);
     writer.finish().map_err(failed)?;
+
     let mut text = format!("wrote {} to {}", source.audit.text(), path.display());
-    if source.audit.heights().is_none_or(|heights| heights.start().get() > from) {
+    let has_first_block = source.audit.heights().is_some_and(|heights| heights.start().get() <= from);
+    if !has_first_block {
         text += "\nthe replicas no longer retain the earlier blocks, because snapshots cover them";
     }
-    let (missing, advice) =
-        (source.audit.missing(range.from, range.to), format!("nothing was written; {RANGE_ADVICE}"));
+    let missing = source.audit.missing(range.from, range.to);
+    let advice = format!("nothing was written; {RANGE_ADVICE}");
     let (text, mut value) = range.loss.judge((text, source.audit.value()), missing.as_deref(), &advice)?;
     file.keep()?;
     value["file"] = json!(path.display().to_string());

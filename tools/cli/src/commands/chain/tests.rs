@@ -5,7 +5,7 @@ use lockstep_client::proof::{
 };
 use lockstep_types::{Block, BlockHeader, Change, Digest, LogTime, Slot, View};
 
-use super::verify::Progress;
+use super::verify::Verification;
 use super::*;
 use crate::fixtures;
 
@@ -64,8 +64,8 @@ fn export(with_change: bool, exported: &[CertifiedBlock]) -> Vec<u8> {
 }
 
 fn verify(bytes: &[u8], genesis: &Genesis, replay: bool) -> Result<Audit, String> {
-    let mut progress = Progress::new(genesis, replay)?;
-    progress.read(bytes).map(|()| progress.audit)
+    let mut verification = Verification::new(genesis, replay)?;
+    verification.read(bytes).map(|()| verification.audit)
 }
 
 #[track_caller]
@@ -91,17 +91,17 @@ fn old_keys_cannot_extend_an_epoch_whose_end_the_auditor_knows() {
     let header = BlockHeader { change: None, ..*blocks()[1].block.header() };
     let forged = export(false, &[certify(header, frame(&Request::ClientKeys), [1, 2, 3])]);
     assert!(verify(&forged, &genesis(), false).is_ok());
-    let mut progress = Progress::new(&genesis(), false).expect("no replay");
-    progress.audit.known = known;
-    assert_eq!(progress.read(&*forged), Err("block 2 is invalid: it lies outside of its epoch 1".to_owned()));
+    let mut verification = Verification::new(&genesis(), false).expect("no replay");
+    verification.audit.known = known;
+    assert_eq!(verification.read(&*forged), Err("block 2 is invalid: it lies outside of its epoch 1".to_owned()));
 }
 
 #[test]
 fn consecutive_exports_are_replayed_as_one() {
     let replay = |second: &[CertifiedBlock]| {
-        let mut progress = Progress::new(&genesis(), true)?;
-        progress.read(&*export(true, &blocks()[..1]))?;
-        progress.read(&*export(true, second)).map(|()| progress.audit.heights())
+        let mut verification = Verification::new(&genesis(), true)?;
+        verification.read(&*export(true, &blocks()[..1]))?;
+        verification.read(&*export(true, second)).map(|()| verification.audit.heights())
     };
     assert_eq!(replay(&blocks()[1..]), Ok(Some(Height::new(1)..=Height::new(3))));
     assert_eq!(replay(&blocks()[2..]), Err("block 3 is invalid: it follows block 1".to_owned()));

@@ -53,39 +53,47 @@ pub struct VerifyArgs {
 /// # Errors
 /// Fails if a file is unreadable, truncated or altered, blocks are missing, or they cannot be replayed.
 pub fn run(args: &VerifyArgs) -> Result<Printed, CliError> {
-    let wanted =
-        Height::new(args.from.unwrap_or(args.store.is_some().into()))..=Height::new(args.to.unwrap_or(u64::MAX));
+    let default_from = if args.store.is_some() { 1 } else { 0 };
+    let wanted = Height::new(args.from.unwrap_or(default_from))..=Height::new(args.to.unwrap_or(u64::MAX));
     if wanted.is_empty() {
         return Err(CliError::Usage("--from is above --to".to_owned()));
     }
-    let (genesis, runtime) = (args.genesis.read()?, Handle::current());
+    let genesis = args.genesis.read()?;
+    let runtime = Handle::current();
+
     let work = || {
-        let mut progress = Progress { wanted, ..Progress::new(&genesis, args.replay).map_err(CliError::Failed)? };
-        progress.audit.known = args.genesis.epochs(&genesis)?.history().clone();
+        let mut verification = Verification::new(&genesis, args.replay).map_err(CliError::Failed)?;
+        verification.wanted = wanted;
+        verification.audit.known = args.genesis.epochs(&genesis)?.history().clone();
         if let Some(url) = &args.store {
-            let missing = runtime.block_on(read_store(url, args.to, &mut progress))?;
-            return Ok((missing, progress));
+            let missing = runtime.block_on(read_store(url, args.to, &mut verification))?;
+            return Ok((missing, verification));
         }
         for file in &args.files {
-            let read = progress.read(BufReader::new(open(file)?));
+            let read = verification.read(BufReader::new(open(file)?));
             read.map_err(|cause| CliError::Failed(format!("{}: {cause}", input::name(file))))?;
         }
-        Ok::<_, CliError>((progress.audit.missing(args.from, args.to), progress))
+        Ok::<_, CliError>((verification.audit.missing(args.from, args.to), verification))
     };
     let spinner = progress::spinner("verifying");
+    // A replay may execute WebAssembly, which needs a large stack.
     let verified = thread::scope(|scope| {
         let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work);
         let thread = thread.map_err(|error| CliError::Failed(format!("failed to start a thread: {error}")))?;
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     });
     drop(spinner);
-    let (missing, Progress { audit, executor, .. }) = verified?;
+
+    let (missing, Verification { audit, executor, .. }) = verified?;
     if let Some(missing) = missing {
         return Err(incomplete(audit.value(), &missing, "--from and --to select a part of the chain"));
     }
-    let (mut text, mut value) = (format!("verified {}", audit.text()), audit.value());
-    if let Some(first) = audit.heights().map(|heights| *heights.start()).filter(|first| first.get() > 1) {
-        text += &format!("\nthis does not cover the blocks below {first}");
+    let mut text = format!("verified {}", audit.text());
+    let mut value = audit.value();
+    if let Some(heights) = audit.heights()
+        && heights.start().get() > 1
+    {
+        text += &format!("\nthis does not cover the blocks below {}", heights.start());
     }
     if let Some(executor) = executor {
         let digest = executor.digest().to_hex();
@@ -96,26 +104,35 @@ pub fn run(args: &VerifyArgs) -> Result<Printed, CliError> {
 }
 
 /// Verifies the stored chain up to its first gap, and says which blocks are missing.
-async fn read_store(url: &str, to: Option<u64>, progress: &mut Progress) -> Result<Option<String>, CliError> {
-    let (store, from) = (backup::open_store(url)?, *progress.wanted.start());
+async fn read_store(url: &str, to: Option<u64>, verification: &mut Verification) -> Result<Option<String>, CliError> {
+    let store = backup::open_store(url)?;
+    let service = verification.service;
+    let from = *verification.wanted.start();
     // An archiver writes the chain before the archive, so the chain is listed last.
-    let archived = Catalog::read(&store, progress.service).await?.archived_height();
-    let chain = StoredChain::list(&store, progress.service).await?;
+    let archived = Catalog::read(&store, service).await?.archived_height();
+    let chain = StoredChain::list(&store, service).await?;
     let ranges = chain.ranges();
-    let Some(run) = ranges.iter().find(|run| from <= *run.end()) else {
-        return Ok(Some(format!("{url} has no certified chain of service {} from block {from}", progress.service)));
+    let Some(range) = ranges.iter().find(|range| from <= *range.end()) else {
+        return Ok(Some(format!("{url} has no certified chain of service {service} from block {from}")));
     };
+
     let visit = |part: &[u8]| {
-        progress.read(part)?;
+        verification.read(part)?;
         // The next part may repeat blocks.
-        let next = progress.audit.heights().map_or(from, |heights| heights.end().next());
-        progress.wanted = next..=*progress.wanted.end();
+        let next = verification.audit.heights().map_or(from, |heights| heights.end().next());
+        verification.wanted = next..=*verification.wanted.end();
         Ok(())
     };
-    chain.read(from..=to.map_or(*run.end(), Height::new).min(*run.end()), visit).await?;
-    let end = to.or(archived.max(ranges.last().map(|last| *last.end())).map(Height::get));
-    let gap_end = ranges.iter().find(|next| next.start() > run.end()).map(|next| next.start().prev().get());
-    Ok(progress.audit.missing(Some(from.get()), end.into_iter().chain(gap_end).min()))
+    let last = to.map_or(*range.end(), Height::new).min(*range.end());
+    chain.read(from..=last, visit).await?;
+
+    // Without --to, the chain should reach the newest block in the store. Only the first gap is reported, because the
+    // store has the blocks after it.
+    let stored_end = archived.max(ranges.last().map(|last| *last.end()));
+    let wanted_end = to.or(stored_end.map(Height::get));
+    let gap_end = ranges.iter().find(|next| next.start() > range.end()).map(|next| next.start().prev().get());
+    let end = [wanted_end, gap_end].into_iter().flatten().min();
+    Ok(verification.audit.missing(Some(from.get()), end))
 }
 
 fn open(file: &Path) -> Result<Box<dyn Read>, CliError> {
@@ -127,7 +144,7 @@ fn open(file: &Path) -> Result<Box<dyn Read>, CliError> {
 }
 
 /// The result of the exports that have been read.
-pub(super) struct Progress {
+pub(super) struct Verification {
     service: ServiceId,
     pub audit: Audit,
     /// Blocks outside these heights are skipped.
@@ -136,10 +153,10 @@ pub(super) struct Progress {
     executor: Option<Executor>,
 }
 
-impl Progress {
+impl Verification {
     pub fn new(genesis: &Genesis, replay: bool) -> Result<Self, String> {
-        let executor = replay.then(|| executor_for(genesis)).transpose()?;
-        Ok(Progress {
+        let executor = if replay { Some(executor_for(genesis)?) } else { None };
+        Ok(Verification {
             service: genesis.service,
             audit: Audit::new(genesis),
             wanted: Height::ZERO..=Height::new(u64::MAX),
@@ -159,7 +176,9 @@ impl Progress {
                 Record::Block(certified) if !self.wanted.contains(&certified.block.height()) => {}
                 Record::Block(certified) => {
                     self.audit.add_block(&certified)?;
-                    self.executor.iter_mut().try_for_each(|executor| execute(executor, &certified.block))?;
+                    if let Some(executor) = &mut self.executor {
+                        execute(executor, &certified.block)?;
+                    }
                 }
             }
         }
