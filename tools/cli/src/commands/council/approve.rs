@@ -30,17 +30,20 @@ pub struct ApproveArgs {
 }
 
 pub(super) async fn sign(args: &ApproveArgs, output: Output) -> Result<(), CliError> {
-    let (mut file, key) = (ProposalFile::read(&args.file)?, read_key(&args.key)?);
-    let genesis = args.key.join(Credentials::GENESIS_FILE);
-    let genesis = genesis.exists().then(|| trust::read(&genesis)).transpose()?;
+    let mut file = ProposalFile::read(&args.file)?;
+    let key = read_key(&args.key)?;
+    let genesis_file = args.key.join(Credentials::GENESIS_FILE);
+    let genesis = if genesis_file.exists() { Some(trust::read(&genesis_file)?) } else { None };
     check_service(&args.key, genesis.as_ref(), &file)?;
     file.check_expiry()?;
     check_code(&file)?;
+
     let epochs = genesis.map(|genesis| trust::read_epochs(&args.key, &genesis)).transpose()?;
     let slots = name_slots(epochs.as_ref(), &file);
     if !args.yes {
         confirm(&format!("{}{slots}\nApprove this proposal?", words::proposal(&file)), "the approval").await?;
     }
+
     let approval = approve(&key, &file.proposal);
     file.add_approval(approval)?;
     file.write(&args.file, None)?;
@@ -84,21 +87,23 @@ fn check_code(file: &ProposalFile) -> Result<(), CliError> {
 
 /// Says which replica each slot in a proposal stands for, according to the member's own certified history.
 fn name_slots(epochs: Option<&Epochs>, file: &ProposalFile) -> String {
-    let name = |request: &bytes::Bytes| {
-        let Ok(Request::ChangeMembers { change, epoch }) = Request::decode(&**request) else { return None };
-        let (Change::Promote { slot } | Change::Remove { slot }) = change else { return None };
-        let members = epochs.map(|epochs| epochs.history().newest());
-        let mut text = match members.and_then(|members| members.member(slot)) {
+    let members = epochs.map(|epochs| epochs.history().newest());
+    let mut text = String::new();
+    for request in &file.requests {
+        let Ok(Request::ChangeMembers { change, epoch }) = Request::decode(&**request) else { continue };
+        let (Change::Promote { slot } | Change::Remove { slot }) = change else { continue };
+        text += &match members.and_then(|members| members.member(slot)) {
             Some(replica) => format!("\n{slot} is the replica {replica}"),
             None => format!("\nwarning: your epochs.json does not know {slot}; look it up in `lockstep members list`"),
         };
-        if let Some(members) = members.filter(|members| members.epoch() == epoch)
+        // The heir depends on the members in the epoch of the change, so those of another epoch do not show it.
+        if let Some(members) = members
+            && members.epoch() == epoch
             && let Some(heir) = members.heir(&change)
         {
-            text +=
-                &format!("\nthe standby {heir}, which is the replica {}, takes its vote", members.standbys()[&heir]);
+            let replica = members.standbys()[&heir];
+            text += &format!("\nthe standby {heir}, which is the replica {replica}, takes its vote");
         }
-        Some(text)
-    };
-    file.requests.iter().filter_map(name).collect()
+    }
+    text
 }

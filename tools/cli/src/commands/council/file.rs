@@ -65,7 +65,8 @@ impl ProposalFile {
         let name = input::name(path);
         let bytes = input::bytes(path, FILE_BYTES_MAX);
         let bytes = bytes.map_err(|error| CliError::Usage(format!("failed to read {name}: {error}")))?;
-        Self::parse(&encoding_rs::UTF_8.decode(&bytes).0)
+        let (text, _, _) = encoding_rs::UTF_8.decode(&bytes);
+        Self::parse(&text)
             .map_err(|cause| CliError::Usage(format!("{name} is not a valid proposal: {}", one_line(cause))))
     }
 
@@ -78,8 +79,10 @@ impl ProposalFile {
         let requests = requests.collect::<Result<_, _>>().map_err(|error| format!("requests: {error}"))?;
         let expires = values::time(&stored.expires).map_err(|cause| format!("expires: {cause}"))?;
         let mut file = Self::new(values::service_id(&stored.service)?, stored.number, expires, requests)?;
+
         for StoredApproval { key, signature } in &stored.approvals {
-            let (key, mut bytes) = (key.parse::<PublicKey>().map_err(|error| format!("approvals: {error}"))?, [0; 64]);
+            let key = key.parse::<PublicKey>().map_err(|error| format!("approvals: {error}"))?;
+            let mut bytes = [0; 64];
             hex::decode_to_slice(signature, &mut bytes).map_err(|error| format!("the signature of {key}: {error}"))?;
             file.add_approval(Approval::new(key.0, bytes)).map_err(|error| error.to_string())?;
         }
@@ -124,15 +127,23 @@ impl ProposalFile {
         let directory = directory_of(path);
         // A lock on the file would not outlast its replacement. Some network file systems cannot lock a directory.
         let _lock = File::open(directory).and_then(|directory| directory.lock().map(|()| directory));
-        if let Some(present) = path.exists().then(|| Self::read(path)).transpose()? {
+        if path.exists() {
+            let present = Self::read(path)?;
+            // Approvals of the shorter proposal would not hold for this one.
+            let is_extendable = Some(&present.proposal) == extended && present.approvals.is_empty();
             if present.proposal == self.proposal {
-                present.approvals.into_iter().try_for_each(|approval| self.add_approval(approval))?;
-            } else if Some(&present.proposal) != extended || !present.approvals.is_empty() {
+                for approval in present.approvals {
+                    self.add_approval(approval)?;
+                }
+            } else if !is_extendable {
                 return Err(CliError::Unmet(format!("{} has changed meanwhile; repeat the command", path.display())));
             }
         }
-        let approval =
-            |it: &Approval| StoredApproval { key: PublicKey(it.key).to_string(), signature: hex::encode(it.signature) };
+
+        let approval = |approval: &Approval| StoredApproval {
+            key: PublicKey(approval.key).to_string(),
+            signature: hex::encode(approval.signature),
+        };
         let stored = Stored {
             format: FORMAT,
             service: self.proposal.service.to_string(),

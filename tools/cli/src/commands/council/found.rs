@@ -32,7 +32,8 @@ fn replica_id(text: &str) -> Result<ReplicaId, &'static str> {
 }
 
 pub(super) fn found(FoundArgs { file, voters, composition }: &FoundArgs) -> Result<(), CliError> {
-    let (spec, council) = (read_required(file)?.spec, composition.council()?);
+    let spec = read_required(file)?.spec;
+    let council = composition.council()?;
     if spec.fault_model != lockstep_api::resource::FaultModel::Byzantine {
         return Err(not_byzantine("`council found`"));
     }

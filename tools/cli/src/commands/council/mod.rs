@@ -105,12 +105,12 @@ struct Composition {
 impl Composition {
     /// Returns the council. The order of the options does not matter.
     fn council(&self) -> Result<Council, CliError> {
-        let member = |text: &String| match text.split_once('=') {
-            Some((name, key)) => match public_key(key) {
-                Ok(key) => Ok(Member::new(name, key.0)),
-                Err(error) => Err(CliError::Usage(format!("--member {name:?}: {error}"))),
-            },
-            None => Err(CliError::Usage("--member takes NAME=KEY".to_owned())),
+        let member = |text: &String| {
+            let Some((name, key)) = text.split_once('=') else {
+                return Err(CliError::Usage("--member takes NAME=KEY".to_owned()));
+            };
+            let key = public_key(key).map_err(|error| CliError::Usage(format!("--member {name:?}: {error}")))?;
+            Ok(Member::new(name, key.0))
         };
         let mut members = self.members.iter().map(member).collect::<Result<Vec<_>, _>>()?;
         members.sort_by(|one, other| one.name.cmp(&other.name));
@@ -169,23 +169,28 @@ pub async fn run(CouncilArgs { output: OutputOptions { output }, command }: Coun
 }
 
 async fn connect(service: &ServiceOptions) -> Result<SignedAdmin, CliError> {
-    match service.signed_admin()? {
-        Some(admin) => Ok(admin),
-        None if survey::survey_service(service).await?.iter().any(|row| row.byzantine) => Err(credentials::missing()),
-        None => Err(credentials::not_byzantine("`council`")),
+    if let Some(admin) = service.signed_admin()? {
+        return Ok(admin);
     }
+    let is_byzantine = survey::survey_service(service).await?.iter().any(|row| row.byzantine);
+    if is_byzantine { Err(credentials::missing()) } else { Err(credentials::not_byzantine("`council`")) }
 }
 
 async fn set(SetArgs { composition, yes, service }: SetArgs, output: Output) -> Result<(), CliError> {
-    let (council, admin) = (composition.council()?, connect(&service).await?);
+    let council = composition.council()?;
+    let admin = connect(&service).await?;
     let text = words::council(&council);
+
     // No key may read the service before its founding council is set.
     if AdminPin::of(admin.genesis()).is_some_and(|pin| pin.names(&council)) {
         admin.set_council(council.clone()).await.map_err(CliError::failed)?;
         return output.print(text.as_bytes(), &council_value(&council));
     }
+
     let present = admin.council(0).await.map_err(CliError::failed)?.council;
-    if let (None, Some(credentials)) = (&present, &service.credentials) {
+    if present.is_none()
+        && let Some(credentials) = &service.credentials
+    {
         if !yes {
             let question = format!("{text}\nThe admin key loses its rights for ever. Give them to this council?");
             confirm(&question, "the council").await?;
@@ -211,8 +216,11 @@ async fn status(args: &StatusArgs, output: Output) -> Result<(), CliError> {
         let value = json!({"council": null, "proposals": []});
         return output.print(b"the service has no council; its admin key governs it", &value);
     };
-    let (mut text, mut proposals) = (words::council(council), Vec::new());
-    for number in status.passed.saturating_sub(args.last) + 1..=status.passed {
+
+    let mut text = words::council(council);
+    let mut proposals = Vec::new();
+    let first_shown = status.passed.saturating_sub(args.last) + 1;
+    for number in first_shown..=status.passed {
         let resolution = admin.council(number).await.map_err(CliError::failed)?.resolution;
         let resolution = resolution.ok_or_else(|| CliError::Failed(format!("the service lacks proposal {number}")))?;
         text += &format!("\n\n{}", words::resolution(&resolution));
@@ -243,7 +251,7 @@ fn print_proposal(file: &ProposalFile, output: Output, note: &str) -> Result<(),
         "expires": words::time(file.proposal.expires),
         "digest": hex::encode(proposal_digest(&file.proposal).as_bytes()),
         "changes": file.changes,
-        "approvals": file.approvals.iter().map(|it| PublicKey(it.key).to_string()).collect::<Vec<_>>(),
+        "approvals": file.approvals.iter().map(|approval| PublicKey(approval.key).to_string()).collect::<Vec<_>>(),
     });
     output.print(format!("{}{note}", words::proposal(file)).as_bytes(), &value)
 }

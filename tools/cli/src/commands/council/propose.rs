@@ -52,53 +52,75 @@ pub async fn propose(
     run: impl AsyncFnOnce(ServiceOptions) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let admin = connect(&args.service).await?;
-    let (service, status) = (admin.genesis().service, admin.council(0).await.map_err(CliError::failed)?);
+    let service = admin.genesis().service;
+    let status = admin.council(0).await.map_err(CliError::failed)?;
     let Some(council) = &status.council else {
         return Err(CliError::Unmet("the service has no council; `lockstep council set` gives it one".to_owned()));
     };
-    let (name, number) = (args.file.display(), status.passed + 1);
-    let (mut requests, extended) = match args.file.exists().then(|| ProposalFile::read(&args.file)).transpose()? {
-        None => (Vec::new(), None),
-        Some(file)
-            if file.approvals.is_empty() && (file.proposal.service, file.proposal.number) == (service, number) =>
-        {
-            file.check_expiry()?;
-            (file.requests, Some(file.proposal))
-        }
-        Some(_) => {
+    let name = args.file.display();
+    let number = status.passed + 1;
+
+    // An existing file is extended, if it holds the service's next proposal and nobody has approved that yet.
+    let mut requests = Vec::new();
+    let mut extended = None;
+    if args.file.exists() {
+        let file = ProposalFile::read(&args.file)?;
+        let is_next = file.proposal.service == service && file.proposal.number == number;
+        if !is_next || !file.approvals.is_empty() {
             return Err(CliError::Usage(format!("{name} holds an approved or earlier proposal; choose another name")));
         }
-    };
+        file.check_expiry()?;
+        requests = file.requests;
+        extended = Some(file.proposal);
+    }
+
     let new = match &args.request {
-        Some(digits) => {
-            let request = hex::decode(digits.trim()).map_err(|error| CliError::Usage(format!("--request: {error}")))?;
-            // A service needs a salt before its first destination. It ignores any later one.
-            let declares = matches!(Control::decode(&request), Ok(Control::Declare(_)));
-            declares.then(|| Control::SetSalt(rand::random()).encode()).into_iter().chain([request.into()]).collect()
-        }
+        Some(digits) => decode_request(digits)?,
         None => record(&args.service, run).await?,
     };
+    // A membership change ends the epoch that it names, so a second change for that epoch would fail.
     let epoch = |request: &Bytes| match Request::decode(&**request) {
         Ok(Request::ChangeMembers { epoch, .. }) => Some(epoch),
         _ => None,
     };
-    if new.iter().filter_map(epoch).any(|new| requests.iter().filter_map(epoch).any(|old| old == new)) {
+    let changes_epoch_already = |new_epoch| requests.iter().filter_map(epoch).any(|old_epoch| old_epoch == new_epoch);
+    if new.iter().filter_map(epoch).any(changes_epoch_already) {
         return Err(CliError::Usage(format!("{name} changes the members already; propose this after it has passed")));
     }
-    let revokes_member = |request: &Bytes| matches!(Request::decode(&**request), Ok(Request::RevokeClientKey(key)) if council.member(&key.0).is_some());
+    let revokes_member = |request: &Bytes| match Request::decode(&**request) {
+        Ok(Request::RevokeClientKey(key)) => council.member(&key.0).is_some(),
+        _ => false,
+    };
     if new.iter().any(revokes_member) {
         return Err(CliError::Unmet("the key is that of a member; propose `council set` without it".to_owned()));
     }
     requests.extend(new);
-    let seconds =
-        Timestamp::now().as_second().unsigned_abs().saturating_add(args.expires.unwrap_or(LIFETIME).as_secs());
-    let expires = extended.as_ref().map(|proposal| proposal.expires).filter(|_| args.expires.is_none());
-    let expires = expires.unwrap_or(LogTime::from_millis(seconds.saturating_mul(1000)));
+
+    let expires = match &extended {
+        Some(proposal) if args.expires.is_none() => proposal.expires,
+        _ => {
+            let lifetime = args.expires.unwrap_or(LIFETIME);
+            let seconds = Timestamp::now().as_second().unsigned_abs().saturating_add(lifetime.as_secs());
+            LogTime::from_millis(seconds.saturating_mul(1000))
+        }
+    };
     let file = ProposalFile::new(service, number, expires, requests);
     let mut file = file.map_err(|cause| CliError::Usage(format!("cannot propose this: {cause}")))?;
     file.write(&args.file, extended.as_ref())?;
     let note = format!("\nwrote {name}; each member signs it with `lockstep council approve`");
     print_proposal(&file, output, &note)
+}
+
+/// Decodes the value of `--request`, and returns it after any request that must precede it.
+fn decode_request(digits: &str) -> Result<Vec<Bytes>, CliError> {
+    let request = hex::decode(digits.trim()).map_err(|error| CliError::Usage(format!("--request: {error}")))?;
+    let mut requests = Vec::new();
+    // A service needs a salt before its first destination. It ignores any later one.
+    if matches!(Control::decode(&request), Ok(Control::Declare(_))) {
+        requests.push(Control::SetSalt(rand::random()).encode());
+    }
+    requests.push(request.into());
+    Ok(requests)
 }
 
 /// Returns the admin requests that the command would send.
@@ -107,13 +129,15 @@ async fn record(
     run: impl AsyncFnOnce(ServiceOptions) -> Result<(), CliError>,
 ) -> Result<Vec<Bytes>, CliError> {
     let draft = Draft::default();
-    let credentials = service.credentials.as_deref().map(|it| Arc::new(Credentials::clone(it).drafting(draft.clone())));
+    let drafting = |credentials: &Credentials| Arc::new(credentials.clone().drafting(draft.clone()));
+    let credentials = service.credentials.as_deref().map(drafting);
     // The command fails at its first admin request, because that gets no reply.
     let result = run(ServiceOptions { credentials, credentials_dir: None, ..service.clone() }).await;
-    match draft.requests() {
-        requests if requests.is_empty() => {
-            result.and(Err(CliError::Unmet("the command changes nothing that needs an approval".to_owned())))
-        }
-        requests => Ok(requests),
+    let requests = draft.requests();
+    if requests.is_empty() {
+        // The command made no admin request, so a failure has another cause.
+        result?;
+        return Err(CliError::Unmet("the command changes nothing that needs an approval".to_owned()));
     }
+    Ok(requests)
 }

@@ -34,27 +34,28 @@ pub struct SubmitArgs {
 }
 
 pub(super) async fn submit(args: &SubmitArgs, output: Output) -> Result<(), CliError> {
-    let (file, admin) = (merge(&args.files)?, connect(&args.service).await?);
+    let file = merge(&args.files)?;
+    let admin = connect(&args.service).await?;
     let count = file.requests.len();
-    let own = args.service.credentials.as_ref().map(|credentials| credentials.key().public_key());
-    if own.is_some_and(|own| file.requests.contains(&Request::RevokeClientKey(own).encode())) {
+
+    // The submitter must keep its access until it has sent the last request and read the result.
+    let own_key = args.service.credentials.as_ref().map(|credentials| credentials.key().public_key());
+    if own_key.is_some_and(|key| file.requests.contains(&Request::RevokeClientKey(key).encode())) {
         return Err(CliError::Usage("the proposal revokes your key; submit it with other --credentials".to_owned()));
     }
     let council = admin.council(0).await.map_err(CliError::failed)?.council;
-    if let Some((own, council)) = own.zip(council.as_ref())
-        && council.member(&own.0).is_some()
-        && file
-            .requests
-            .iter()
-            .any(|it| matches!(Control::decode(it), Ok(Control::SetCouncil(new)) if new.member(&own.0).is_none()))
+    if let (Some(key), Some(council)) = (own_key, &council)
+        && ends_membership(&file, council, key)
     {
         return Err(CliError::Usage(
             "the proposal ends your membership; submit it with other --credentials".to_owned(),
         ));
     }
+
     let mut resolution = match recorded(&admin, &file.proposal).await? {
         Some(earlier) if earlier.done as usize == count => {
-            let (number, height) = (earlier.proposal.number, earlier.height);
+            let number = earlier.proposal.number;
+            let height = earlier.height;
             return Err(CliError::Unmet(format!(
                 "proposal {number} has passed already, in block {height}, and is done"
             )));
@@ -62,20 +63,26 @@ pub(super) async fn submit(args: &SubmitArgs, output: Output) -> Result<(), CliE
         Some(earlier) => earlier,
         None => pass(&admin, council.as_ref(), &file).await?,
     };
+
     let mut replies = String::new();
     while let Some(request) = file.requests.get(resolution.done as usize) {
-        let (done, result) = (resolution.done, execute(&admin, &args.service, request).await);
+        let done = resolution.done;
+        let result = execute(&admin, &args.service, request).await;
         resolution = recorded(&admin, &file.proposal)
             .await
-            .and_then(|it| it.ok_or_else(|| CliError::failed("the resolution is gone")))
+            .and_then(|recorded| recorded.ok_or_else(|| CliError::failed("the resolution is gone")))
             .map_err(|error| {
                 CliError::Failed(format!("cannot read the result of request {} of {count}: {error}", done + 1))
             })?;
+        let has_advanced = resolution.done > done;
         match result {
             Ok(Some(reply)) => replies += &format!("\nthe state machine replied: {}", one_line(reply)),
-            _ if resolution.done > done => {}
+            _ if has_advanced => {}
             result => {
-                let cause = result.err().map_or_else(|| "it had no effect".to_owned(), |error| error.to_string());
+                let cause = match result {
+                    Ok(_) => "it had no effect".to_owned(),
+                    Err(error) => error.to_string(),
+                };
                 return Err(CliError::Failed(format!(
                     "the proposal has passed, but request {} of {count} failed: {cause}; repeat the command to try \
                      again, until the proposal expires or another one passes",
@@ -85,6 +92,15 @@ pub(super) async fn submit(args: &SubmitArgs, output: Output) -> Result<(), CliE
         }
     }
     output.print(format!("{}{replies}", words::resolution(&resolution)).as_bytes(), &resolution_value(&resolution))
+}
+
+/// Returns whether `key` is a member of `council`, and the proposal sets a council without it.
+fn ends_membership(file: &ProposalFile, council: &Council, key: PublicKey) -> bool {
+    let drops_key = |request: &Bytes| match Control::decode(request) {
+        Ok(Control::SetCouncil(new)) => new.member(&key.0).is_none(),
+        _ => false,
+    };
+    council.member(&key.0).is_some() && file.requests.iter().any(drops_key)
 }
 
 /// Reads copies of one proposal, and collects their approvals.
@@ -99,7 +115,9 @@ fn merge(paths: &[PathBuf]) -> Result<ProposalFile, CliError> {
                 path.display()
             )));
         }
-        copy.approvals.into_iter().try_for_each(|approval| merged.add_approval(approval))?;
+        for approval in copy.approvals {
+            merged.add_approval(approval)?;
+        }
     }
     Ok(merged)
 }
@@ -110,9 +128,11 @@ async fn recorded(admin: &SignedAdmin, proposal: &Proposal) -> Result<Option<Res
     Ok(status.resolution.filter(|resolution| resolution.proposal == *proposal))
 }
 
+/// Submits the proposal with the approvals of the present members, and returns the service's record of it.
 async fn pass(admin: &SignedAdmin, council: Option<&Council>, file: &ProposalFile) -> Result<Resolution, CliError> {
     let is_member = |key| council.is_some_and(|council| council.member(&key).is_some());
-    let (approvals, others): (Vec<_>, Vec<_>) = file.approvals.iter().copied().partition(|it| is_member(it.key));
+    let (approvals, others): (Vec<_>, Vec<_>) =
+        file.approvals.iter().copied().partition(|approval| is_member(approval.key));
     for other in others {
         eprintln!("lockstep: the approval of {} does not count, because it is not a member", PublicKey(other.key));
     }
@@ -132,6 +152,7 @@ async fn execute(admin: &SignedAdmin, service: &ServiceOptions, request: &Bytes)
         let deployment = admin.machine_status().await.map_err(CliError::failed)?.deployment;
         let is_active = deployment.active.is_some_and(|active| active.id == id) && deployment.limits == limits;
         if deployment.version == expected_version && !is_active {
+            // The deployer waits for the voters to compile the code, and reports what takes long.
             let deployer = Deployer { admin: service.service_admin(&[], || Err(credentials::missing()))? };
             let is_stored = deployer.activate(Target { id, limits }, |notice| eprintln!("lockstep: {notice}")).await?;
             return if is_stored {

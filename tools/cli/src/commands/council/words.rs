@@ -21,8 +21,10 @@ pub fn time(time: LogTime) -> String {
 
 pub fn council(council: &Council) -> String {
     let width = council.members().iter().map(|member| member.name.len()).max().unwrap_or(0);
-    let members = council.members().iter().map(|it| format!("\n  {:width$}  {}", it.name, PublicKey(it.key)));
-    let (threshold, count) = (council.threshold(), council.members().len());
+    let members =
+        council.members().iter().map(|member| format!("\n  {:width$}  {}", member.name, PublicKey(member.key)));
+    let threshold = council.threshold();
+    let count = council.members().len();
     let warning = match threshold {
         1 if count > 1 => "\nwarning: each member can change the service alone",
         _ if threshold == count => "\nwarning: if one key is lost, the service can never be changed again",
@@ -42,8 +44,12 @@ pub fn proposal(ProposalFile { proposal, changes, approvals, .. }: &ProposalFile
 
 pub fn resolution(Resolution { proposal, approvals, height, time: passed, done, .. }: &Resolution) -> String {
     let names: Vec<&str> = approvals.iter().map(|(name, _)| &**name).collect();
-    let steps = (0..).zip(&proposal.steps).map(|(index, it)| step(it) + if index < *done { "" } else { " (not done)" });
-    let (number, names) = (proposal.number, names.join(", "));
+    let names = names.join(", ");
+    let steps = (0..).zip(&proposal.steps).map(|(index, proposed)| {
+        let note = if index < *done { "" } else { " (not done)" };
+        step(proposed) + note
+    });
+    let number = proposal.number;
     format!("proposal {number}, approved by {names}, passed in block {height} at {}{}", time(*passed), numbered(steps))
 }
 
@@ -66,7 +72,10 @@ pub fn changes(mut requests: &[Bytes]) -> Result<Vec<String>, String> {
     while let Some(first) = requests.first() {
         let (count, change) = match Command::decode(first.clone()) {
             Ok(Command::UploadCode { upload, .. }) => code(upload, requests)?,
-            _ => (1, request(first).ok_or_else(|| format!("request {} is not an admin request", changes.len() + 1))?),
+            _ => match request(first) {
+                Some(change) => (1, change),
+                None => return Err(format!("request {} is not an admin request", changes.len() + 1)),
+            },
         };
         changes.push(change);
         requests = &requests[count..];
@@ -76,22 +85,27 @@ pub fn changes(mut requests: &[Bytes]) -> Result<Vec<String>, String> {
 
 /// Describes the upload with which `requests` start, and returns the number of its chunks.
 fn code(upload: CodeUpload, requests: &[Bytes]) -> Result<(usize, String), String> {
-    let chunks = &requests[..(upload.size as usize).div_ceil(CODE_CHUNK_BYTES).clamp(1, requests.len())];
+    // The size is the proposer's claim, so it may name no chunk, or more than there are requests.
+    let claimed_chunks = (upload.size as usize).div_ceil(CODE_CHUNK_BYTES);
+    let chunks = &requests[..claimed_chunks.clamp(1, requests.len())];
     let mut packed = Vec::new();
     for chunk in chunks {
         if let Ok(Command::UploadCode { bytes, .. }) = Command::decode(&**chunk) {
             packed.extend_from_slice(bytes);
         }
     }
+
+    // Encoding the upload again checks its hash, its size and every offset at once.
     let module = Module::from_file(&packed).map_err(|error| format!("its code is unusable: {error}"))?;
-    let expected =
-        Command::upload(module.id(), &module.packed(), CODE_CHUNK_BYTES).map(|it| it.encode()).collect::<Vec<_>>();
+    let expected: Vec<_> =
+        Command::upload(module.id(), &module.packed(), CODE_CHUNK_BYTES).map(|chunk| chunk.encode()).collect();
     if expected != chunks {
         return Err(format!("its code does not have the SHA-256 {} that it claims", upload.id));
     }
     Ok((chunks.len(), format!("Upload the code with the SHA-256 {}", upload.id)))
 }
 
+/// Describes one admin request. Returns `None` for anything else.
 fn request(encoded: &Bytes) -> Option<String> {
     let Ok(request) = Request::decode(encoded.clone()) else { return control(Control::decode(encoded).ok()?) };
     Some(match request {
@@ -128,8 +142,10 @@ fn control(control: Control) -> Option<String> {
         Control::TrustGateway(key, true) => format!("Let the gateway with the key {} act as any user", PublicKey(key)),
         Control::TrustGateway(key, false) => format!("Stop trusting the gateway with the key {}", PublicKey(key)),
         Control::Declare(declaration) => {
-            let destinations = declaration.destinations.iter();
-            let destinations = destinations.map(|it| it.name.clone() + if it.is_lockstep { " (Lockstep)" } else { "" });
+            let destinations = declaration.destinations.iter().map(|destination| {
+                let kind = if destination.is_lockstep { " (Lockstep)" } else { "" };
+                destination.name.clone() + kind
+            });
             let workers = list(declaration.workers.iter().map(quoted));
             format!("Declare the destinations {}\nand believe the answers of the workers {workers}", list(destinations))
         }
@@ -183,14 +199,20 @@ fn repair(repair: Repair) -> Option<String> {
 }
 
 fn list(items: impl Iterator<Item = String>) -> String {
-    Some(items.collect::<Vec<_>>().join(", ")).filter(|list| !list.is_empty()).unwrap_or_else(|| "(none)".to_owned())
+    let list = items.collect::<Vec<_>>().join(", ");
+    if list.is_empty() { "(none)".to_owned() } else { list }
 }
 
 /// Quotes a proposer's bytes, so that they cannot pass for the words around them.
 fn quoted(bytes: impl AsRef<[u8]>) -> String {
-    let escaped =
-        bytes.as_ref().iter().flat_map(|byte| b"\\'".contains(byte).then_some(b'\\').into_iter().chain([*byte]));
-    format!("'{}'", one_line(escaped.collect::<Vec<u8>>()))
+    let mut escaped = Vec::new();
+    for &byte in bytes.as_ref() {
+        if matches!(byte, b'\\' | b'\'') {
+            escaped.push(b'\\');
+        }
+        escaped.push(byte);
+    }
+    format!("'{}'", one_line(escaped))
 }
 
 #[cfg(test)]

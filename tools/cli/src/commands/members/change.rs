@@ -42,7 +42,9 @@ pub(super) async fn add(service: &ServiceOptions, output: Output, args: AddArgs)
             let joining = newcomer.clone().with_timeout(service.timeout);
             joining.join(&genesis, slot).await?;
         }
+
         let named = Named { slot, replica: found.replica, address: Some(args.address.clone()) };
+        // The result is `None` if another replica has taken over the address.
         let joined = loop {
             match wait_until_caught_up(service, &newcomer, &named, &args, deadline).await? {
                 WaitOutcome::Replaced => break None,
@@ -51,11 +53,13 @@ pub(super) async fn add(service: &ServiceOptions, output: Output, args: AddArgs)
             }
             match change(service, &token, Change::Promote { slot }, membership.configuration.epoch(), deadline).await {
                 Ok((promoted, _)) => break Some(promoted),
-                // Retry only if a new leader has not seen the standby catch up yet.
-                Err(error) if caught_up(service, slot, Height::ZERO).await?.is_some() || Instant::now() >= deadline => {
-                    return Err(error);
+                Err(error) => {
+                    // Retry only if a new leader has not seen the standby catch up yet.
+                    let is_seen_by_leader = caught_up(service, slot, Height::ZERO).await?.is_some();
+                    if is_seen_by_leader || Instant::now() >= deadline {
+                        return Err(error);
+                    }
                 }
-                Err(_) => {}
             }
         };
         if let Some(membership) = joined {
@@ -82,9 +86,9 @@ async fn candidate(service: &ServiceOptions, newcomer: &AdminClient) -> Result<C
             Ok(found) => {
                 let rows = survey::survey_service(service).await?;
                 let (_, leader) = view::require_leader(&rows)?;
-                let genesis = leader.genesis.clone();
-                let genesis =
-                    genesis.ok_or_else(|| CliError::failed("the leader did not report a genesis; try again"))?;
+                let Some(genesis) = leader.genesis.clone() else {
+                    return Err(CliError::failed("the leader did not report a genesis; try again"));
+                };
                 check_same_service(newcomer.address(), &found, &genesis)?;
                 match reason_ineligible(newcomer.address(), &found, leader) {
                     None => return Ok(Candidate { found, genesis, epoch: membership_epoch(leader)? }),
@@ -132,7 +136,9 @@ pub(super) async fn remove(service: &ServiceOptions, output: Output, args: Chang
     let removed = status.membership.iter().flat_map(|membership| membership.configuration.removed());
     known.extend(removed.map(|(slot, replica)| names::named(*slot, *replica, &rows)));
     let named = names::find("member", &args.replica, &known)?;
-    if named.replica == status.replica && names::voters(status, &rows).len() > 1 {
+
+    let is_leader = named.replica == status.replica;
+    if is_leader && names::voters(status, &rows).len() > 1 {
         check_quorum_without(status, named.slot)?;
         let leader = service.admin(&row.address, Some(&token)).map_err(CliError::failed)?;
         if let Err(error) = leader.with_timeout(service.timeout).hand_over(None).await {
@@ -143,6 +149,7 @@ pub(super) async fn remove(service: &ServiceOptions, output: Output, args: Chang
             );
         }
     }
+
     let remove = Change::Remove { slot: named.slot };
     let (membership, _) = change(service, &token, remove, membership_epoch(status)?, deadline).await?;
     let advice = removal_advice(named, &names::members(status, &rows));
@@ -164,8 +171,8 @@ pub(super) fn removal_advice(removed: &Named, members: &[Named]) -> String {
 fn check_quorum_without(leader: &ReplicaStatus, slot: Slot) -> Result<(), CliError> {
     let Some(membership) = &leader.membership else { return Ok(()) };
     let Ok(next) = membership.configuration.apply(&Change::Remove { slot }) else { return Ok(()) };
-    let caught_up = |member: &&MemberStatus| is_caught_up(member, Height::ZERO) && next.voter(member.slot).is_some();
-    let remaining = leader.members.iter().filter(caught_up).count();
+    let remains = |member: &&MemberStatus| is_caught_up(member, Height::ZERO) && next.voter(member.slot).is_some();
+    let remaining = leader.members.iter().filter(remains).count();
     let needed = next.quorum();
     if remaining >= needed {
         return Ok(());
@@ -203,9 +210,9 @@ fn check_same_service(address: &str, found: &ReplicaStatus, genesis: &Genesis) -
 /// Returns the reason if the replica is retired or removed. The caller retries, because a new replica may soon take
 /// over the address.
 fn reason_ineligible(address: &str, found: &ReplicaStatus, leader: &ReplicaStatus) -> Option<String> {
-    let removed = leader.membership.iter().flat_map(|membership| membership.configuration.removed());
-    let removed = removed.into_iter().find(|(_, replica)| **replica == found.replica);
-    let why = match (&found.retired, removed) {
+    let mut removed = leader.membership.iter().flat_map(|membership| membership.configuration.removed());
+    let removal = removed.find(|(_, replica)| **replica == found.replica);
+    let why = match (&found.retired, removal) {
         (Some(_), _) => "has retired".to_owned(),
         (None, Some((slot, _))) => format!("was removed as {slot} and cannot rejoin"),
         (None, None) => return None,
@@ -283,6 +290,7 @@ async fn wait_until_caught_up(
         if member.as_ref().is_some_and(|member| is_caught_up(member, head)) {
             return Ok(WaitOutcome::CaughtUp);
         }
+
         let now = Instant::now();
         let state = || describe_progress(slot, member.as_ref(), head);
         if now >= deadline {
@@ -298,10 +306,13 @@ async fn wait_until_caught_up(
             printed = true;
             bar.suspend(|| eprintln!("lockstep: waiting for standby {slot} to catch up: {}", state()));
         }
+
         sleep_until(deadline.min(now + POLL_INTERVAL)).await;
         let (now_head, now_member) = member_progress(service, slot).await?;
         // If there was no leader at first, use the first head that a leader reports.
-        head = if head == Height::ZERO { now_head } else { head };
+        if head == Height::ZERO {
+            head = now_head;
+        }
         member = now_member;
     }
 }
@@ -329,7 +340,8 @@ pub(super) fn print_result(output: Output, named: &Named, now: &Membership, suff
         "standby"
     };
     let article = if role == "removed" { "" } else { "a " };
-    let (epoch, voters) = (configuration.epoch().get(), configuration.voters().len());
+    let epoch = configuration.epoch().get();
+    let voters = configuration.voters().len();
     let noun = if voters == 1 { "voter" } else { "voters" };
     let text = format!("{} is {article}{role}: epoch {epoch}, {voters} {noun}{suffix}", named.names());
     let value = json!({

@@ -126,9 +126,12 @@ struct ChangeArgs {
 /// Fails if the token is missing, there is no leader, the member is unknown, or the change is rejected.
 pub async fn run(args: MembersArgs) -> Result<(), CliError> {
     let MembersArgs { service, output: OutputOptions { output }, command } = args;
-    let signed = service.signed_admin()?.zip(service.credentials.as_deref()).map(|(admin, credentials)| {
-        signed::Changer { service: &service, genesis: credentials.genesis(), admin, output }
-    });
+    let signed = match (service.signed_admin()?, service.credentials.as_deref()) {
+        (Some(admin), Some(credentials)) => {
+            Some(signed::Changer { service: &service, genesis: credentials.genesis(), admin, output })
+        }
+        _ => None,
+    };
     match (command, signed) {
         (MembersCommand::List, _) => list::run(&service, output).await,
         (MembersCommand::Add(args), None) => change::add(&service, output, args).await,
@@ -138,7 +141,9 @@ pub async fn run(args: MembersArgs) -> Result<(), CliError> {
         (MembersCommand::Remove(args), None) => change::remove(&service, output, args).await,
         (MembersCommand::Remove(args), Some(signed)) => signed.remove(&args.replica).await,
         (MembersCommand::Replace(_), None) => {
-            survey::survey_service(&service).await.and(Err(credentials::not_byzantine("`members replace`")))
+            // If the service cannot be surveyed, that is the error to report.
+            survey::survey_service(&service).await?;
+            Err(credentials::not_byzantine("`members replace`"))
         }
         (MembersCommand::Replace(args), Some(signed)) => signed.replace(&args).await,
     }

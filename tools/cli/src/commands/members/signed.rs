@@ -54,10 +54,13 @@ impl Changer<'_> {
     }
 
     pub async fn replace(&self, args: &ReplaceArgs) -> Result<(), CliError> {
-        let (deadline, (old, _)) = (Instant::now() + args.wait, self.find(&args.replica).await?);
+        let deadline = Instant::now() + args.wait;
+        let (old, _) = self.find(&args.replica).await?;
         let (new, joined) = self.join(&args.with, &args.token.token()?, Some(&old), deadline).await?;
+
         let removal = Change::Remove { slot: old.slot };
         match joined.configuration.heir(&removal) {
+            // Under a council, the removal of one of four voters itself gives the vote to the newest standby.
             Some(heir) if self.admin.has_council().await.map_err(CliError::failed)? => {
                 if heir != new.slot {
                     return Err(CliError::Failed(format!(
@@ -68,8 +71,11 @@ impl Changer<'_> {
             }
             _ => {
                 let promoted = self.change(Change::Promote { slot: new.slot }, deadline).await;
-                // One proposal makes both changes.
-                if let Some(draft) = self.service.draft().filter(|draft| !draft.requests().is_empty()) {
+                // If the command is being proposed, the promotion has gone into the draft and has failed. The removal
+                // is added before that error ends the command, so that one proposal makes both changes.
+                if let Some(draft) = self.service.draft()
+                    && !draft.requests().is_empty()
+                {
                     let epoch = Epoch::new(joined.configuration.epoch().get() + 1);
                     draft.add(Request::ChangeMembers { change: removal, epoch }.encode());
                 }
@@ -114,14 +120,18 @@ impl Changer<'_> {
         if found.genesis.is_none() {
             newcomer.with_timeout(self.service.timeout).join(self.genesis, slot).await.map_err(CliError::failed)?;
         }
+
         let _spinner = progress::spinner(format!("waiting for {slot} to catch up"));
         let head = agreement::head(&self.survey().await?.0).unwrap_or_default();
-        retry(deadline, async || match caught_up(&self.survey().await?.0, head).contains(&slot) {
-            true => Ok(()),
-            false => Err(CliError::Failed(format!(
+        retry(deadline, async || {
+            let (rows, _) = self.survey().await?;
+            if caught_up(&rows, head).contains(&slot) {
+                return Ok(());
+            }
+            Err(CliError::Failed(format!(
                 "standby {slot} at {address} has not caught up to height {head}; it continues in the background, so \
                  run the command again or check `lockstep members list`"
-            ))),
+            )))
         })
         .await?;
         Ok((Named { slot, replica: found.replica, address: Some(address.to_owned()) }, membership))
@@ -134,12 +144,16 @@ impl Changer<'_> {
         retry(self.deadline(), async || {
             let report =
                 newcomer.status_report().await.map_err(|error| CliError::Failed(format!("{error}; {advice}")))?;
-            let (found, (_, membership)) = (report.status, self.survey().await?);
-            let cause = match found.service {
-                _ if report.byzantine.is_none() => Some("was started for the crash model"),
-                Some(service) if service != self.genesis.service => Some("belongs to another service"),
-                _ if found.retired.is_some() => Some("has retired"),
-                _ => self.ineligibility(found.replica, &membership.configuration, replaced),
+            let found = report.status;
+            let (_, membership) = self.survey().await?;
+            let cause = if report.byzantine.is_none() {
+                Some("was started for the crash model")
+            } else if found.service.is_some_and(|service| service != self.genesis.service) {
+                Some("belongs to another service")
+            } else if found.retired.is_some() {
+                Some("has retired")
+            } else {
+                self.ineligibility(found.replica, &membership.configuration, replaced)
             };
             match cause {
                 Some(cause) => {
@@ -151,13 +165,16 @@ impl Changer<'_> {
         .await
     }
 
+    /// Says why the membership rules out that `replica` joins. `old` is the member that it should replace, if any.
     fn ineligibility(&self, replica: ReplicaId, members: &Configuration, old: Option<&Named>) -> Option<&'static str> {
         if members.removed().values().any(|removed| *removed == replica) {
             return Some("was removed and cannot rejoin");
         }
+        let old = old?;
+        let slot = members.slot_of(replica)?;
         // A later member may be the successor from an interrupted replacement.
-        let (slot, old) = members.slot_of(replica).zip(old)?;
-        (slot <= old.slot || self.genesis.voters.contains(&replica)).then_some("is a member already")
+        let may_be_successor = slot > old.slot && !self.genesis.voters.contains(&replica);
+        if may_be_successor { None } else { Some("is a member already") }
     }
 
     /// Makes a change once it is safe, and returns the membership that f+1 voters then report.
@@ -166,20 +183,29 @@ impl Changer<'_> {
         if membership.configuration.holds(&change) {
             return Ok(membership);
         }
+        // Consensus accepts a removal that needs an heir only from a council.
         let heir = membership.configuration.heir(&change);
         if heir.is_some() && !self.admin.has_council().await.map_err(CliError::failed)? {
             return Err(CliError::failed(ChangeError::TooFewVoters));
         }
         let next = membership.configuration.apply(&change).map_err(CliError::failed)?;
+
         // The reports of a member's progress trail the head under load, so the goal stays fixed.
         let head = agreement::head(&rows).unwrap_or_default();
-        retry(deadline, async || check_safe(change, heir, &next, &caught_up(&self.survey().await?.0, head))).await?;
+        retry(deadline, async || {
+            let (rows, _) = self.survey().await?;
+            check_safe(change, heir, &next, &caught_up(&rows, head))
+        })
+        .await?;
+
         // The signature covers the epoch, so the change fails if another one came first.
         self.admin.change_members(change, membership.configuration.epoch()).await.map_err(CliError::failed)?;
         retry(self.deadline(), async || {
             let (_, membership) = self.survey().await?;
-            let unseen = || CliError::failed("the change is committed, but too few replicas report it yet");
-            membership.configuration.holds(&change).then_some(membership).ok_or_else(unseen)
+            if !membership.configuration.holds(&change) {
+                return Err(CliError::failed("the change is committed, but too few replicas report it yet"));
+            }
+            Ok(membership)
         })
         .await
     }
@@ -199,15 +225,18 @@ fn caught_up(rows: &[Row], head: Height) -> Vec<Slot> {
 /// Checks that the service can go on with the configuration `next`, in which the `heir` of a removed voter votes.
 fn check_safe(change: Change, heir: Option<Slot>, next: &Configuration, caught_up: &[Slot]) -> Result<(), CliError> {
     let voters = caught_up.iter().filter(|slot| next.voter(**slot).is_some()).count();
-    let cause = match change {
-        Change::Promote { slot } if !caught_up.contains(&slot) => "it is not connected or has not caught up".to_owned(),
-        _ if let Some(heir) = heir.filter(|heir| !caught_up.contains(heir)) => {
-            format!("the standby {heir} would take its vote, but is not connected or has not caught up")
-        }
-        _ if voters < next.quorum() => {
-            format!("only {voters} voters would be connected and caught up, but a quorum is {}", next.quorum())
-        }
-        _ => return Ok(()),
+    let cause = if let Change::Promote { slot } = change
+        && !caught_up.contains(&slot)
+    {
+        "it is not connected or has not caught up".to_owned()
+    } else if let Some(heir) = heir
+        && !caught_up.contains(&heir)
+    {
+        format!("the standby {heir} would take its vote, but is not connected or has not caught up")
+    } else if voters < next.quorum() {
+        format!("only {voters} voters would be connected and caught up, but a quorum is {}", next.quorum())
+    } else {
+        return Ok(());
     };
     Err(CliError::Failed(format!("cannot {change}: {cause}; nothing was signed; see `lockstep members list`")))
 }

@@ -65,7 +65,10 @@ impl SitesArgs {
     }
 
     fn replicas_at(&self, site: &Site) -> usize {
-        self.replicas.iter().rfind(|(name, _)| *name == site.name).map_or(site.addresses.len(), |(_, count)| *count)
+        match self.replicas.iter().rfind(|(name, _)| *name == site.name) {
+            Some((_, count)) => *count,
+            None => site.addresses.len(),
+        }
     }
 }
 
@@ -76,8 +79,13 @@ impl SitesArgs {
 pub fn run(args: &SitesArgs) -> Result<(), CliError> {
     let service = read_required(&args.file)?;
     check(args, &service).map_err(CliError::Usage)?;
-    let genesis = args.genesis.as_deref().map(trust::read).transpose()?.as_ref().map(genesis_to_json);
-    let (trusted, mut files) = (secrets::trusted(&args.trust)?, Vec::new());
+    let genesis = match args.genesis.as_deref() {
+        Some(file) => Some(genesis_to_json(&trust::read(file)?)),
+        None => None,
+    };
+    let trusted = secrets::trusted(&args.trust)?;
+
+    let mut files = Vec::new();
     for site in &args.sites {
         let manifest = yaml(&resource_of(args, &service, site, genesis.as_deref()))?;
         let invalid = |errors: Vec<String>| CliError::Usage(format!("site {}: {}", site.name, errors.join("; ")));
@@ -88,15 +96,20 @@ pub fn run(args: &SitesArgs) -> Result<(), CliError> {
         let holders = secrets::holders(&service, &certificate_name(&service), &args.sites)?;
         let authority = secrets::authority(directory)?;
         for site in args.sites_with_secrets() {
-            let documents =
-                holders.iter().map(|holder| yaml(&holder.issue(&service, &authority, &trusted, args.lifetime)?));
-            files
-                .push((format!("{}.secrets.yaml", site.name), documents.collect::<Result<Vec<_>, _>>()?.join("---\n")));
+            let mut documents = Vec::new();
+            for holder in &holders {
+                let secret = holder.issue(&service, &authority, &trusted, args.lifetime)?;
+                documents.push(yaml(&secret)?);
+            }
+            files.push((format!("{}.secrets.yaml", site.name), documents.join("---\n")));
         }
     }
+
     let written: Vec<_> = files.iter().map(|(name, text)| (name.as_str(), text.as_bytes())).collect();
     certificates::write(&args.output_dir, &written)?;
-    files.iter().for_each(|(name, _)| println!("wrote {}", args.output_dir.join(name).display()));
+    for (name, _) in &files {
+        println!("wrote {}", args.output_dir.join(name).display());
+    }
     Ok(())
 }
 
@@ -109,6 +122,7 @@ fn check(args: &SitesArgs, service: &ReplicatedService) -> Result<(), String> {
     if service.spec.site.is_some() {
         return Err(format!("{} has spec.site already; pass the resource without it", input::name(&args.file)));
     }
+
     let has_secrets = service.spec.tls.as_ref().is_some_and(|tls| tls.secrets.is_some());
     if has_secrets == args.ca.is_some() {
         return Err("the sites need certificates from one CA: either pass --ca DIR, or set spec.tls.secrets".to_owned());
@@ -119,28 +133,41 @@ fn check(args: &SitesArgs, service: &ReplicatedService) -> Result<(), String> {
             "a site's CA grants admin access to its replicas; pass --own SITE, and --trust for the others".into()
         );
     }
-    if args.own.is_some() && args.trust.len() + 1 < args.sites.len() && is_byzantine {
+    let lacks_other_cas = args.trust.len() + 1 < args.sites.len();
+    if is_byzantine && args.own.is_some() && lacks_other_cas {
         return Err("pass the certificate of each other site's CA with --trust".to_owned());
     }
     let is_written = |site: &Site| args.output_dir.join(format!("{}.secrets.yaml", site.name)).exists();
-    if let Some(ca) = args.ca.as_ref().filter(|ca| !ca.exists() && args.sites_with_secrets().any(is_written)) {
+    if let Some(ca) = &args.ca
+        && !ca.exists()
+        && args.sites_with_secrets().any(is_written)
+    {
         return Err(format!(
             "{} does not exist, and a new CA would not match the Secrets in {}; correct --ca, or remove them",
             ca.display(),
             args.output_dir.display()
         ));
     }
+
     let endpoints: Vec<_> = args.sites.iter().flat_map(Site::endpoints).collect();
     if let Some((host, port)) = endpoints.iter().find(|(host, port)| endpoints.contains(&(host, port.wrapping_add(1))))
     {
         return Err(format!("{host}:{port} also needs the next port, for its peers; leave a gap of two"));
     }
-    let staying = || args.sites.iter().filter(|site| !args.leaving.contains(&site.name)).map(|it| args.replicas_at(it));
-    let voters: usize = staying().sum();
-    let (model, sizes) = match is_byzantine {
-        true => (FaultModel::Byzantine, "4, 7 or 10"),
-        false => (FaultModel::Crash, "1, 3, 5 or 7"),
-    };
+
+    check_voters(args, is_byzantine)
+}
+
+/// Checks the number of voters and their spread over the sites that stay. It only warns, unless one site could stop a
+/// Byzantine service.
+fn check_voters(args: &SitesArgs, is_byzantine: bool) -> Result<(), String> {
+    let staying = args.sites.iter().filter(|site| !args.leaving.contains(&site.name));
+    let voters_by_site: Vec<usize> = staying.map(|site| args.replicas_at(site)).collect();
+    let voters: usize = voters_by_site.iter().sum();
+    let most_at_one_site = voters_by_site.iter().copied().max().unwrap_or(0);
+    let model = if is_byzantine { FaultModel::Byzantine } else { FaultModel::Crash };
+    let sizes = if is_byzantine { "4, 7 or 10" } else { "1, 3, 5 or 7" };
+
     if !model.sizes().contains(&voters) {
         eprintln!(
             "lockstep: warning: the sites ask for {voters} voters; new replicas stay standbys until that is {sizes}"
@@ -148,10 +175,10 @@ fn check(args: &SitesArgs, service: &ReplicatedService) -> Result<(), String> {
     } else if is_byzantine {
         // Beyond four voters, a site has one more vote while it replaces a replica.
         let most = (model.tolerated(voters) - 1).max(1);
-        if staying().any(|here| here > most) {
+        if most_at_one_site > most {
             return Err(format!("one site could stop the service; give each at most {most} of the {voters} voters"));
         }
-    } else if staying().count() > 1 && staying().any(|here| here > model.tolerated(voters)) {
+    } else if voters_by_site.len() > 1 && most_at_one_site > model.tolerated(voters) {
         eprintln!("lockstep: warning: one site has most of the voters, so the service does not survive its loss");
     }
     Ok(())
@@ -163,6 +190,7 @@ fn certificate_name(service: &ReplicatedService) -> String {
     format!("{namespace}/{}", service.metadata.name.as_deref().unwrap_or_default())
 }
 
+/// Returns the resource that `site` applies to its cluster.
 fn resource_of(args: &SitesArgs, service: &ReplicatedService, site: &Site, genesis: Option<&str>) -> Value {
     let mut spec = json!(service.spec);
     spec["replicas"] = args.replicas_at(site).into();
@@ -179,14 +207,20 @@ fn resource_of(args: &SitesArgs, service: &ReplicatedService, site: &Site, genes
     if args.ca.is_some() {
         spec["tls"] = json!({"secrets": secrets::names(service), "serviceName": certificate_name(service)});
     }
-    (spec["tls"]["clients"], spec["tls"]["peers"]) = ("Required".into(), "Required".into());
+    spec["tls"]["clients"] = "Required".into();
+    spec["tls"]["peers"] = "Required".into();
+
     // Each site backs up by itself, and the replicas tell archivers apart by the location of their stores.
     for (store, field) in [("/backup/store/s3", "prefix"), ("/backup/store/volume", "path")] {
         if let Some(store) = spec.pointer_mut(store) {
-            let parent = store[field].as_str().map(|path| path.trim_end_matches('/'));
-            store[field] = parent.map_or_else(|| site.name.clone(), |parent| format!("{parent}/{}", site.name)).into();
+            let location = match store[field].as_str() {
+                Some(parent) => format!("{}/{}", parent.trim_end_matches('/'), site.name),
+                None => site.name.clone(),
+            };
+            store[field] = location.into();
         }
     }
+
     // The file may be the output of `kubectl get`, whose other metadata belongs to one cluster.
     let mut metadata = json!(service.metadata);
     let fields = metadata.as_object_mut().expect("metadata is an object");
@@ -205,7 +239,8 @@ fn yaml(object: &Value) -> Result<String, CliError> {
 fn site(text: &str) -> Result<Site, &'static str> {
     let (name, addresses) = text.split_once('=').ok_or("expected NAME=ADDRESS,..., such as a=kv.a.example")?;
     let mut site = Site::default();
-    (site.name, site.addresses) = (name.to_owned(), addresses.split(',').map(|it| it.trim().to_owned()).collect());
+    site.name = name.to_owned();
+    site.addresses = addresses.split(',').map(|address| address.trim().to_owned()).collect();
     Ok(site)
 }
 

@@ -34,23 +34,27 @@ pub fn holders(service: &ReplicatedService, certificate_name: &str, sites: &[Sit
     let invalid = |error: IdentityError| CliError::Usage(error.to_string());
     let (namespace, name) = certificate_name.split_once('/').expect("NAMESPACE/NAME");
     let id = ServiceName::new(namespace, name).map_err(invalid)?;
-    let (secrets, tls) = (names(service), service.spec.tls.clone().unwrap_or_default());
+    let secrets = names(service);
+    let tls = service.spec.tls.clone().unwrap_or_default();
+
     let holder = |secret: &str, common_name: &str, identity| Holder {
         secret: secrets[secret].as_str().expect("one of the names").to_owned(),
         common_name: common_name.to_owned(),
         identity,
         hosts: vec![],
     };
-    let outer = sites.iter().flat_map(Site::endpoints).map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
-    let hosts = replica_hosts(namespace, name, service.spec.web.is_some(), outer.chain(tls.extra_hosts));
+    let site_hosts = sites.iter().flat_map(Site::endpoints).map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
+    let hosts = replica_hosts(namespace, name, service.spec.web.is_some(), site_hosts.chain(tls.extra_hosts));
     let mut holders = vec![
         Holder { hosts, ..holder("replica", name, Identity::replica(id.clone())) },
         holder("admin", name, Identity::client(id.clone(), Role::Admin)),
         holder("delivery", DELIVERY_WORKER, Identity::client(id.clone(), Role::Write)),
     ];
     for client in tls.client_certificates {
-        let grant = Grant::new(client.role.parse::<Role>().map_err(invalid)?, client.prefixes).map_err(invalid)?;
-        let (secret, identity) = (client.secret_name, Identity::client(id.clone(), grant));
+        let role = client.role.parse::<Role>().map_err(invalid)?;
+        let grant = Grant::new(role, client.prefixes).map_err(invalid)?;
+        let secret = client.secret_name;
+        let identity = Identity::client(id.clone(), grant);
         holders.push(Holder { common_name: secret.clone(), secret, identity, hosts: vec![] });
     }
     Ok(holders)
@@ -91,9 +95,12 @@ impl Holder {
         lifetime: Duration,
     ) -> Result<Value, CliError> {
         let validity = Validity::starting(SystemTime::now(), lifetime);
-        let issued = authority.issue_named(&self.common_name, &self.identity, &self.hosts, validity);
-        let mut pem = certificates::files_of(issued.map_err(|error| CliError::Usage(error.to_string()))?, authority);
+        let issued = authority
+            .issue_named(&self.common_name, &self.identity, &self.hosts, validity)
+            .map_err(|error| CliError::Usage(error.to_string()))?;
+        let mut pem = certificates::files_of(issued, authority);
         pem.ca.extend(trusted.bytes());
+
         let data: Value = pem.files().into_iter().map(|(name, bytes)| (name, STANDARD.encode(bytes))).collect();
         let mut metadata = json!({"name": self.secret});
         if let Some(namespace) = &service.metadata.namespace {
