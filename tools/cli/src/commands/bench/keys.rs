@@ -95,10 +95,13 @@ async fn apply_in_batches(
     bar: &ProgressBar,
     operation: impl Fn(u32) -> KvOperation,
 ) -> Result<(), BatchError> {
-    let (mut firsts, mut running) = ((0..count).step_by(batch), JoinSet::new());
+    let mut batch_starts = (0..count).step_by(batch);
+    let mut running = JoinSet::new();
     loop {
-        for first in firsts.by_ref().take(TRANSACTIONS_IN_FLIGHT - running.len()) {
-            let (kv, then) = (client.kv(), (first..count).take(batch).map(&operation).collect());
+        let free_places = TRANSACTIONS_IN_FLIGHT - running.len();
+        for first in batch_starts.by_ref().take(free_places) {
+            let kv = client.kv();
+            let then = (first..count).take(batch).map(&operation).collect();
             running.spawn(async move { kv.transaction(Transaction { then, ..Transaction::default() }).await });
         }
         match running.join_next().await {
@@ -107,7 +110,8 @@ async fn apply_in_batches(
             Some(Ok(Err(error @ ClientError::Rejected { .. }))) => {
                 // A write that is still in flight must not overtake the cleanup.
                 while running.join_next().await.is_some() {}
-                return Err(BatchError { error: error.into(), rejected_within: firsts.next().or(Some(count)) });
+                let sent = batch_starts.next().unwrap_or(count);
+                return Err(BatchError { error: error.into(), rejected_within: Some(sent) });
             }
             Some(Ok(Err(error))) => return Err(BatchError { error: error.into(), rejected_within: None }),
             Some(Err(error)) => return Err(BatchError { error: CliError::failed(error), rejected_within: None }),

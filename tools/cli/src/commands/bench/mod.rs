@@ -87,6 +87,7 @@ pub async fn run(args: BenchArgs) -> Result<(), CliError> {
     require_key_value(&args.service, "bench", Access::Write).await?;
     let clients = (0..args.workload.clients).map(|_| args.service.client()).collect::<Result<Vec<_>, _>>()?;
     let keys = Keys::new(args.workload.keys);
+
     let stopped = watch_signals()?;
     let mut stop = stopped.clone();
     let measured = tokio::select! {
@@ -96,6 +97,7 @@ pub async fn run(args: BenchArgs) -> Result<(), CliError> {
         },
         _ = stop.wait_for(Option::is_some) => Ok(None),
     };
+
     if !args.keep && measured.is_ok() {
         keys.delete(&clients[0], args.workload.keys, args.progress).await;
     }
@@ -126,16 +128,17 @@ fn watch_signals() -> Result<watch::Receiver<Option<u8>>, CliError> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::spawn(async move {
-        for first in [true, false] {
-            let code: u8 = tokio::select! {
-                _ = terminate.recv() => 143,
-                _ = interrupt.recv() => 130,
-            };
-            if !first {
-                std::process::exit(code.into());
-            }
-            let _ = stop.send(Some(code));
-        }
+        let first: u8 = tokio::select! {
+            _ = terminate.recv() => 143,
+            _ = interrupt.recv() => 130,
+        };
+        let _ = stop.send(Some(first));
+
+        let second: u8 = tokio::select! {
+            _ = terminate.recv() => 143,
+            _ = interrupt.recv() => 130,
+        };
+        std::process::exit(second.into());
     });
     Ok(stopped)
 }
@@ -146,22 +149,24 @@ async fn prepare(clients: &[Client], args: &BenchArgs, keys: &Keys) -> Result<()
     while let Some(connected) = connecting.join_next().await {
         connected.map_err(CliError::failed)??;
     }
+
     if args.workload.read_share == 0 && !args.fill {
         return Ok(());
     }
-    let Err(BatchError { error, rejected_within }) = keys.write(&clients[0], &args.workload, args.progress).await
-    else {
+    let written = keys.write(&clients[0], &args.workload, args.progress).await;
+    let Err(BatchError { error, rejected_within }) = written else {
         return Ok(());
     };
-    match rejected_within.filter(|_| !args.keep) {
+    match rejected_within {
         // The keys may have filled the quota, which blocks the service's other writers too.
-        Some(count) => keys.delete(&clients[0], count, args.progress).await,
+        Some(count) if !args.keep => keys.delete(&clients[0], count, args.progress).await,
         // If the service does not respond, a cleanup would only time out too.
-        None => eprintln!("lockstep: some keys may remain; {}", keys.cleanup_advice()),
+        _ => eprintln!("lockstep: some keys may remain; {}", keys.cleanup_advice()),
     }
     Err(error)
 }
 
+/// Runs the workers until the duration elapses or a signal arrives, and then waits for their outstanding requests.
 async fn measure(
     clients: &[Client],
     args: &BenchArgs,
@@ -177,6 +182,7 @@ async fn measure(
         () = tokio::time::sleep(args.workload.duration) => false,
         _ = stopped.wait_for(Option::is_some) => true,
     };
+
     // The workers send no new requests, and exit when their outstanding ones complete.
     let _ = halt.send(true);
     stats.end();
@@ -193,6 +199,7 @@ async fn measure(
 
 async fn print_progress(stats: Arc<Stats>, progress: Progress, bar: ProgressBar) {
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
+    // The first tick is immediate, and there is nothing to report yet.
     ticks.tick().await;
     loop {
         ticks.tick().await;

@@ -54,8 +54,9 @@ pub(super) fn start(
     stats: &Arc<Stats>,
     halted: watch::Receiver<bool>,
 ) -> JoinSet<()> {
-    let schedule = |rate| Schedule { started: Instant::now(), per_second: f64::from(rate), next: AtomicU64::new(0) };
-    let schedule = workload.rate.map(schedule).map(Arc::new);
+    let schedule = workload.rate.map(|rate| {
+        Arc::new(Schedule { started: Instant::now(), per_second: f64::from(rate), next: AtomicU64::new(0) })
+    });
     let value = keys::value(workload);
     let mut workers = JoinSet::new();
     for client in clients {
@@ -100,11 +101,11 @@ impl Worker {
 
     /// Sends one request and measures its latency from `due`. Returns `false` if the request failed.
     async fn request(&self, due: Instant) -> bool {
-        let (is_read, key) = {
-            let mut random = rand::rng();
-            (random.random_range(0..100) < self.workload.read_share, random.random_range(0..self.workload.keys))
-        };
-        let (kind, kv) = (if is_read { RequestKind::Read } else { RequestKind::Write }, self.client.kv());
+        let is_read = rand::rng().random_range(0..100) < self.workload.read_share;
+        let key = rand::rng().random_range(0..self.workload.keys);
+        let kind = if is_read { RequestKind::Read } else { RequestKind::Write };
+        let kv = self.client.kv();
+
         self.stats.sent(kind);
         let response = match kind {
             RequestKind::Read => kv.get(self.keys.name(key)).await.map(drop),

@@ -70,10 +70,13 @@ pub async fn run(kv: &Kv, range: Scan, format: Format) -> Result<(), CliError> {
     let outcome = || format!("deleted at least {}; run the command again to delete the rest", keys(deleted.position()));
     tokio::select! {
         result = delete(kv, range, &deleted) => {
-            result.map_err(|error| match error.is_permission_denied() && deleted.position() == 0 {
-                true => error.into(),
-                false => CliError::Failed(format!("{}; {}", describe_client_error(&error), outcome())),
-            })?;
+            match result {
+                Ok(()) => {}
+                Err(error) if error.is_permission_denied() && deleted.position() == 0 => return Err(error.into()),
+                Err(error) => {
+                    return Err(CliError::Failed(format!("{}; {}", describe_client_error(&error), outcome())));
+                }
+            }
         }
         Ok(()) = tokio::signal::ctrl_c() => {
             return Err(CliError::Interrupted { code: 130, message: format!("interrupted; {}", outcome()) });
@@ -89,7 +92,8 @@ fn keys(count: u64) -> String {
 }
 
 async fn delete(kv: &Kv, range: Scan, deleted: &ProgressBar) -> Result<(), ClientError> {
-    let (mut pages, mut running) = (KeyPages::new(kv, range), JoinSet::new());
+    let mut pages = KeyPages::new(kv, range);
+    let mut running = JoinSet::new();
     while let Some(entries) = pages.next().await? {
         for batch in entries.chunks(TRANSACTION_STEPS_MAX) {
             wait_for_fewer_than(TRANSACTIONS_MAX, &mut running, deleted).await?;
@@ -99,6 +103,7 @@ async fn delete(kv: &Kv, range: Scan, deleted: &ProgressBar) -> Result<(), Clien
     wait_for_fewer_than(1, &mut running, deleted).await
 }
 
+/// Waits until fewer than `limit` transactions are running, and counts the keys that the finished ones have deleted.
 async fn wait_for_fewer_than(
     limit: usize,
     running: &mut JoinSet<Result<u64, ClientError>>,

@@ -32,11 +32,18 @@ pub fn reply(body: &Bytes) -> Option<String> {
         KvReply::Missing => operation_reply(&OperationReply::Get { found: None }),
         KvReply::Deleted => operation_reply(&OperationReply::Delete { deleted: true }),
         KvReply::Mismatch { current } => {
-            format!("condition not met: {}", current.as_ref().map_or_else(|| "no such key".to_owned(), stored))
+            let current = match &current {
+                Some(current) => stored(current),
+                None => "no such key".to_owned(),
+            };
+            format!("condition not met: {current}")
         }
         KvReply::Scanned(page) => {
             let entries = list(&page.entries, |entry| format!("{}: {}", quote(&entry.key), stored(&entry.found)));
-            entries + &page.next.map(|next| format!(", continues at {}", quote(&next))).unwrap_or_default()
+            match page.next {
+                Some(next) => format!("{entries}, continues at {}", quote(&next)),
+                None => entries,
+            }
         }
         KvReply::Transaction(done) => {
             format!(
@@ -51,7 +58,10 @@ pub fn reply(body: &Bytes) -> Option<String> {
 
 /// Quotes a key or a value, so that it cannot pass for a part of the description.
 fn quote(bytes: &[u8]) -> String {
-    std::str::from_utf8(bytes).map_or_else(|_| format!("\"{}\"", bytes.escape_ascii()), |text| format!("{text:?}"))
+    match std::str::from_utf8(bytes) {
+        Ok(text) => format!("{text:?}"),
+        Err(_) => format!("\"{}\"", bytes.escape_ascii()),
+    }
 }
 
 fn list<T>(items: &[T], describe: impl Fn(&T) -> String) -> String {

@@ -62,8 +62,11 @@ impl Format {
 
     /// Returns a key or a value for a message. A long one is truncated, and its size is added.
     pub fn describe(self, bytes: &[u8]) -> String {
-        let text = std::str::from_utf8(bytes).ok().filter(|_| !self.hex);
-        let end = text.map_or(bytes.len().min(SHOWN_BYTES), |text| text.floor_char_boundary(SHOWN_BYTES));
+        let text = if self.hex { None } else { std::str::from_utf8(bytes).ok() };
+        let end = match text {
+            Some(text) => text.floor_char_boundary(SHOWN_BYTES),
+            None => bytes.len().min(SHOWN_BYTES),
+        };
         let shown = match text {
             Some(text) => format!("{:?}", &text[..end]),
             None if self.hex => hex::encode(&bytes[..end]),
@@ -74,8 +77,8 @@ impl Format {
 
     /// Returns a key as a word that a user can paste into a shell, or `None` if that takes `--hex`.
     pub fn word(self, key: &[u8]) -> Option<String> {
-        let is_printable = |text: &&str| !self.hex && !text.contains(char::is_control);
-        std::str::from_utf8(key).ok().filter(is_printable).map(quoted)
+        let text = std::str::from_utf8(key).ok()?;
+        if self.hex || text.contains(char::is_control) { None } else { Some(quoted(text)) }
     }
 }
 

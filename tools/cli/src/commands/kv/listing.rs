@@ -33,6 +33,14 @@ fn continuation(key: &[u8], format: Format) -> String {
 }
 
 /// Writes the pages of a scan as lines, or as one JSON or YAML document.
+///
+/// The document is written in pieces, so that only one page is in memory:
+///
+/// ```text
+/// append(a, b)    {"entries":[{a},{b}
+/// append(c)       ,{c}
+/// finish(d)       ],"next":"d"}
+/// ```
 pub struct Listing<W> {
     out: W,
     format: Format,
@@ -51,10 +59,12 @@ impl<W: Write> Listing<W> {
         if entries.is_empty() {
             return Ok(());
         }
-        let is_first = std::mem::take(&mut self.is_empty);
+        let is_first = self.is_empty;
+        self.is_empty = false;
         if self.format.output == Output::Table {
             return Ok(self.out.write_all(&self.lines(entries))?);
         }
+
         // Serialize the page as a document of its own, and cut off what belongs to the enclosing one.
         let values: Vec<Value> = entries.iter().map(|entry| self.value(entry)).collect();
         let document = self.document(Map::from_iter([("entries".to_owned(), values.into())]))?;
@@ -68,10 +78,9 @@ impl<W: Write> Listing<W> {
     /// Ends the list. `next` is the first key that it leaves out.
     pub fn finish(self, next: Option<&Bytes>) -> Result<(), CliError> {
         let format = self.format;
-        self.finish_with(
-            Map::from_iter(next.map(|next| format.field("next", next))),
-            next.map(|next| continuation(next, format)),
-        )
+        let fields = Map::from_iter(next.map(|next| format.field("next", next)));
+        let options = next.map(|next| continuation(next, format));
+        self.finish_with(fields, options)
     }
 
     /// Ends the list with further fields of the document. `options` continue the list, if it is incomplete.
@@ -83,6 +92,7 @@ impl<W: Write> Listing<W> {
                 self.document(rest)?
             }
             Output::Json if rest.is_empty() => "]}\n".to_owned(),
+            // The fields continue the open object: `{"next":…}` becomes `],"next":…}`.
             Output::Json => self.document(rest)?.replacen('{', "],", 1),
             Output::Yaml if rest.is_empty() => String::new(),
             Output::Yaml => self.document(rest)?,
@@ -114,9 +124,14 @@ impl<W: Write> Listing<W> {
     }
 
     fn value(&self, entry: &Item<'_>) -> Value {
-        let version = entry.version.map(|version| ("version".into(), json!(version)));
-        let value = (!self.keys_only).then(|| self.format.field("value", entry.value));
-        Map::from_iter([self.format.field("key", entry.key)].into_iter().chain(version).chain(value)).into()
+        let mut fields = vec![self.format.field("key", entry.key)];
+        if let Some(version) = entry.version {
+            fields.push(("version".into(), json!(version)));
+        }
+        if !self.keys_only {
+            fields.push(self.format.field("value", entry.value));
+        }
+        Map::from_iter(fields).into()
     }
 }
 

@@ -157,11 +157,12 @@ enum Request {
 
 impl KvCommand {
     fn request(self, format: Format, timeout: Duration) -> Result<Request, CliError> {
-        let space_beside = |request: KvRequest| REQUEST_BYTES_MAX.saturating_sub(request.encode().len());
+        // A value may take what the same request with an empty value leaves of the size limit.
+        let value_bytes_max = |request: KvRequest| REQUEST_BYTES_MAX.saturating_sub(request.encode().len());
         match self {
             KvCommand::Put { key, value } => {
                 let key = format.decode(key)?;
-                let limit = space_beside(KvRequest::Put { key: key.clone(), value: Bytes::new() });
+                let limit = value_bytes_max(KvRequest::Put { key: key.clone(), value: Bytes::new() });
                 Ok(Request::Put { key, value: value.read(format, limit, timeout)? })
             }
             KvCommand::Get { target, raw } => match target.split()? {
@@ -174,10 +175,11 @@ impl KvCommand {
                 Err(CliError::Usage("only one of the two values can come from standard input".to_owned()))
             }
             KvCommand::Cas { key, expect, value } => {
-                let (key, expected) = (format.decode(key)?, expect.read(format)?);
+                let key = format.decode(key)?;
+                let expected = expect.read(format)?;
                 let empty =
                     KvRequest::CompareAndSet { key: key.clone(), expected: expected.clone(), value: Bytes::new() };
-                Ok(Request::Cas { key, expected, value: value.read(format, space_beside(empty), timeout)? })
+                Ok(Request::Cas { key, expected, value: value.read(format, value_bytes_max(empty), timeout)? })
             }
             KvCommand::Scan(args) => args.request(format),
             KvCommand::Count(range) => range.scan(format).map(Request::Count),
@@ -199,6 +201,7 @@ pub async fn run(KvArgs { service, output, hex, receipt, command }: KvArgs) -> R
     }
     let is_read = matches!(request, Request::Get { .. } | Request::Scan(..) | Request::Count(_));
     require_key_value(&service, "kv", if is_read { Access::Read } else { Access::Write }).await?;
+
     let (client, receipt) = receipt.prepare(client)?;
     let result = execute(&client.kv(), request, format).await;
     let result = receipt.save(&client).and(result);
@@ -209,23 +212,28 @@ pub async fn run(KvArgs { service, output, hex, receipt, command }: KvArgs) -> R
 
 async fn execute(kv: &Kv, request: Request, format: Format) -> Result<(), CliError> {
     let print_version = |key: &[u8], version: u64| {
-        format.output.print(version.to_string().as_bytes(), &about(key, json!({"version": version}), format))
+        format.output.print(version.to_string().as_bytes(), &with_key(key, json!({"version": version}), format))
     };
     match request {
         Request::Put { key, value } => {
-            print_version(&key, kv.put(key.clone(), value).await.map_err(write_error(&key, format))?)
+            let version = kv.put(key.clone(), value).await.map_err(write_error(&key, format))?;
+            print_version(&key, version)
         }
         Request::Get { key, raw } => match kv.get(key.clone()).await? {
             Some(found) if raw => print_raw(&found.value),
             Some(found) => {
-                format.output.print(&format.block(&found.value), &about(&key, stored(&found, format), format))
+                let value = with_key(&key, stored(&found, format), format);
+                format.output.print(&format.block(&found.value), &value)
             }
             None => Err(missing(&key, format)),
         },
-        Request::Delete(key) => match kv.delete(key.clone()).await.map_err(write_error(&key, format))? {
-            true => format.output.print(b"deleted", &about(&key, json!({"deleted": true}), format)),
-            false => Err(missing(&key, format)),
-        },
+        Request::Delete(key) => {
+            let existed = kv.delete(key.clone()).await.map_err(write_error(&key, format))?;
+            if !existed {
+                return Err(missing(&key, format));
+            }
+            format.output.print(b"deleted", &with_key(&key, json!({"deleted": true}), format))
+        }
         Request::Cas { key, expected, value } => {
             match kv.cas(key.clone(), expected, value).await.map_err(write_error(&key, format))? {
                 CasOutcome::Written { version } => print_version(&key, version),
@@ -259,7 +267,7 @@ fn write_error(key: &[u8], format: Format) -> impl FnOnce(ClientError) -> CliErr
 fn report_mismatch(key: &[u8], current: Option<&Versioned>, format: Format) -> Result<(), CliError> {
     if format.output != Output::Table {
         let fields = json!({"written": false, "current": current.map(|current| stored(current, format))});
-        format.output.print(b"", &about(key, fields, format))?;
+        format.output.print(b"", &with_key(key, fields, format))?;
     }
     let state = match current {
         Some(Versioned { value, version }) => format!("has version {version} and value {}", format.describe(value)),
@@ -273,7 +281,7 @@ fn missing(key: &[u8], format: Format) -> CliError {
 }
 
 /// Adds the key to the fields of a structured result.
-fn about(key: &[u8], mut fields: Value, format: Format) -> Value {
+fn with_key(key: &[u8], mut fields: Value, format: Format) -> Value {
     let (name, key) = format.field("key", key);
     fields[name] = key;
     fields

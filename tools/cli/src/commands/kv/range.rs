@@ -28,7 +28,10 @@ impl RangeArgs {
     /// Returns a scan of the range.
     pub fn scan(&self, format: Format) -> Result<Scan, CliError> {
         let decode = |option: &Option<OsString>| format.decode(option.as_deref().unwrap_or_default());
-        Ok(Scan { start: decode(&self.from)?, end: decode(&self.to)?, ..Scan::all() }.within(decode(&self.prefix)?))
+        let start = decode(&self.from)?;
+        let end = decode(&self.to)?;
+        let prefix = decode(&self.prefix)?;
+        Ok(Scan { start, end, ..Scan::all() }.within(prefix))
     }
 }
 
@@ -54,7 +57,8 @@ impl<'a> KeyPages<'a> {
 
 /// Counts the keys in a range. Each page is a separate read, so the count is exact only if the range does not change.
 pub async fn count(kv: &Kv, range: Scan) -> Result<u64, ClientError> {
-    let (mut pages, counted) = (KeyPages::new(kv, range), progress::counter("counting keys"));
+    let mut pages = KeyPages::new(kv, range);
+    let counted = progress::counter("counting keys");
     while let Some(entries) = pages.next().await? {
         counted.inc(entries.len() as u64);
     }

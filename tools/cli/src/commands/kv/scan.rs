@@ -44,7 +44,7 @@ pub async fn run(kv: &Kv, mut range: Scan, limit: Option<u64>, format: Format) -
     let mut listing = Listing::new(io::stdout(), format, range.keys_only);
     let mut remaining = limit.unwrap_or(u64::MAX);
     let next = loop {
-        range.limit = u32::try_from(remaining).map_or(SCAN_ENTRIES_MAX, |remaining| remaining.min(SCAN_ENTRIES_MAX));
+        range.limit = remaining.min(SCAN_ENTRIES_MAX.into()) as u32;
         let page = kv.scan(range.clone()).await?;
         remaining = remaining.saturating_sub(page.entries.len() as u64);
         listing.append(page.entries.iter().map(Item::from))?;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::format::Format;
 use super::value::read_file;
-use super::{about, stored, write_error};
+use super::{stored, with_key, write_error};
 use crate::CliError;
 use crate::files::input;
 use crate::output::Output;
@@ -58,6 +58,7 @@ pub async fn run(kv: &Kv, transaction: Transaction, format: Format) -> Result<()
             None => error.into(),
         }
     })?;
+
     let operations = if result.held { then } else { otherwise };
     // `print` adds the final newline.
     let text = lines(operations, &result.replies, format);
@@ -65,13 +66,13 @@ pub async fn run(kv: &Kv, transaction: Transaction, format: Format) -> Result<()
         (Output::Table, None) => {}
         (output, text) => output.print(text.unwrap_or_default(), &value(operations, &result, format))?,
     }
-    match result.held {
-        true => Ok(()),
-        false if otherwise.is_empty() => {
-            Err(CliError::Unmet("a condition was not met; nothing was changed".to_owned()))
-        }
-        false => Err(CliError::Unmet("a condition was not met; the --else operations were executed".to_owned())),
+    if result.held {
+        return Ok(());
     }
+    if otherwise.is_empty() {
+        return Err(CliError::Unmet("a condition was not met; nothing was changed".to_owned()));
+    }
+    Err(CliError::Unmet("a condition was not met; the --else operations were executed".to_owned()))
 }
 
 /// Parses a condition. The key may contain `=`; it ends at the first `=` that is followed by a valid predicate.
@@ -87,12 +88,18 @@ fn condition(text: &[u8], format: Format) -> Result<Compare, CliError> {
     )))
 }
 
+/// Parses the part of a condition after the `=`. Returns `None` if it is not one of the predicates.
 fn predicate(text: &[u8], format: Format) -> Result<Option<Expected>, CliError> {
     let mut parts = text.splitn(2, |byte| *byte == b':');
-    Ok(Some(match (parts.next().unwrap_or_default(), parts.next()) {
-        (b"version", Some(version)) => Expected::Version(String::from_utf8_lossy(version).parse().map_err(|_| {
-            CliError::Usage(format!("{} is not a valid version; expected a whole number", describe(version)))
-        })?),
+    let name = parts.next().unwrap_or_default();
+    let argument = parts.next();
+    Ok(Some(match (name, argument) {
+        (b"version", Some(digits)) => {
+            let version = String::from_utf8_lossy(digits).parse().map_err(|_| {
+                CliError::Usage(format!("{} is not a valid version; expected a whole number", describe(digits)))
+            })?;
+            Expected::Version(version)
+        }
         (b"value", Some(value)) => Expected::Value(decode(value, format)?),
         (b"value-file", Some(file)) => Expected::Value(read(file)?),
         (b"exists", None) => Expected::Exists,
@@ -142,13 +149,12 @@ fn describe(text: &[u8]) -> String {
 }
 
 fn read(file: &[u8]) -> Result<Bytes, CliError> {
-    match Path::new(OsStr::from_bytes(file)) {
-        // A second use would silently read an empty value.
-        file if input::is_standard_input(file) => {
-            Err(CliError::Usage("a transaction cannot read a value from standard input; name a file".to_owned()))
-        }
-        file => read_file(file, REQUEST_BYTES_MAX),
+    let file = Path::new(OsStr::from_bytes(file));
+    // A second use would silently read an empty value.
+    if input::is_standard_input(file) {
+        return Err(CliError::Usage("a transaction cannot read a value from standard input; name a file".to_owned()));
     }
+    read_file(file, REQUEST_BYTES_MAX)
 }
 
 fn name(operation: &KvOperation) -> &'static str {
@@ -189,7 +195,7 @@ fn value(operations: &[KvOperation], result: &TransactionReply, format: Format) 
             OperationReply::Delete { deleted } => json!({"deleted": deleted}),
         };
         fields["operation"] = json!(name(operation));
-        about(operation.key(), fields, format)
+        with_key(operation.key(), fields, format)
     });
     json!({"held": result.held, "replies": replies.collect::<Vec<_>>()})
 }

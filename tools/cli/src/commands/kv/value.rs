@@ -35,14 +35,15 @@ impl NewValue {
             (None, Some(file)) => read_file(file, limit),
             // A forgotten value must neither hang the command nor overwrite the key with nothing.
             (None, None) => {
-                let piped = has_piped_input(timeout).then(|| read_file(Path::new("-"), limit)).transpose()?;
-                piped.filter(|value| !value.is_empty()).ok_or_else(|| {
-                    CliError::Usage(
+                let piped = if has_piped_input(timeout) { read_file(Path::new("-"), limit)? } else { Bytes::new() };
+                if piped.is_empty() {
+                    return Err(CliError::Usage(
                         "no value was given; pass it after the key, pipe it in, or use --value-file; for an empty \
                          value, pass ''"
                             .to_owned(),
-                    )
-                })
+                    ));
+                }
+                Ok(piped)
             }
         }
     }
@@ -53,9 +54,15 @@ impl NewValue {
     }
 }
 
+/// Returns whether standard input is not a terminal, and has data or ends within `timeout`.
 fn has_piped_input(timeout: Duration) -> bool {
-    let (input, timeout) = (io::stdin(), Timespec::try_from(timeout).ok());
-    !input.is_terminal() && poll(&mut [PollFd::new(&input, PollFlags::IN)], timeout.as_ref()) != Ok(0)
+    let input = io::stdin();
+    if input.is_terminal() {
+        return false;
+    }
+    let timeout = Timespec::try_from(timeout).ok();
+    let has_timed_out = poll(&mut [PollFd::new(&input, PollFlags::IN)], timeout.as_ref()) == Ok(0);
+    !has_timed_out
 }
 
 /// Reads a value of at most `limit` bytes.

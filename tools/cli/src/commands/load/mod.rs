@@ -87,7 +87,10 @@ pub enum Progress {
 impl Progress {
     /// Returns a bar to show below the progress lines. Only text gets one, and only if the run has a known end.
     pub(crate) fn bar(self, unit: &'static str, total: Option<u64>) -> ProgressBar {
-        total.filter(|_| self == Progress::Text).map_or_else(ProgressBar::hidden, |total| progress::bar(unit, total))
+        match total {
+            Some(total) if self == Progress::Text => progress::bar(unit, total),
+            _ => ProgressBar::hidden(),
+        }
     }
 }
 
@@ -171,6 +174,7 @@ impl Report {
 pub async fn run(args: LoadArgs) -> Result<(), CliError> {
     let client = args.service.client()?;
     require_key_value(&args.service, "load", Access::Read).await?;
+
     let (stop, stopped) = watch::channel(false);
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -187,23 +191,22 @@ pub async fn run(args: LoadArgs) -> Result<(), CliError> {
         }
         std::process::exit(130);
     });
+
     let stats = Arc::new(Stats::new(args.options.keys));
     let bar = match args.options.count {
         Some(count) => args.progress.bar("writes", Some(count)),
         None => args.progress.bar("seconds", args.options.duration.map(|duration| duration.as_secs())),
     };
-    let reporter =
-        tokio::spawn(print_progress(stats.clone(), args.progress, bar.clone(), args.options.count.is_some()));
+    let counts_writes = args.options.count.is_some();
+    let reporter = tokio::spawn(print_progress(stats.clone(), args.progress, bar.clone(), counts_writes));
     let report = write(&client, &args.options, &stats, stopped).await;
     reporter.abort();
     bar.finish_and_clear();
     client.with_timeout(Duration::from_secs(1)).close().await;
+
     let report = report?;
     args.output.output.print(report.text().as_bytes(), &report)?;
-    match report.verified {
-        true => Ok(()),
-        false => Err(CliError::Failed(format!("not verified: {}", report.failure()))),
-    }
+    if report.verified { Ok(()) } else { Err(CliError::Failed(format!("not verified: {}", report.failure()))) }
 }
 
 /// Writes until `stopped` is set or the duration or count is reached. Then resolves unknown outcomes and checks the
@@ -221,12 +224,13 @@ pub async fn write(
         versions = versions(client, options) => versions?,
         _ = stopped.wait_for(|stopped| *stopped) => return Ok(Report { verified: true, ..Report::default() }),
     };
+
     stats.start();
     let (halt, halted) = watch::channel(false);
     let mut writers = JoinSet::new();
     let remaining = Arc::new(AtomicU64::new(options.count.unwrap_or(u64::MAX)));
-    for writer in 0..options.concurrency {
-        let write = Writer {
+    for index in 0..options.concurrency {
+        let writer = Writer {
             client: client.clone(),
             options: options.clone(),
             stats: stats.clone(),
@@ -234,7 +238,7 @@ pub async fn write(
             halted: halted.clone(),
             resolving: JoinSet::new(),
         };
-        writers.spawn(write.run(writer));
+        writers.spawn(writer.run(index));
     }
     let duration = options.duration;
     let halting = tokio::spawn(async move {
@@ -251,6 +255,7 @@ pub async fn write(
     halting.abort();
     stats.end();
 
+    // A write that is not resolved by the deadline counts as unresolved, and the check allows for both outcomes.
     let deadline = Instant::now() + options.settle;
     for mut resolving in resolvers {
         let rest = deadline.saturating_duration_since(Instant::now());
@@ -262,10 +267,12 @@ pub async fn write(
     Ok(stats.report(options, &before, &after))
 }
 
+/// Reads the version of each key, which is 0 if the key does not exist.
 async fn versions(client: &Client, options: &LoadOptions) -> Result<Vec<u64>, CliError> {
     let mut reads = JoinSet::new();
     for key in 0..options.keys {
-        let (kv, name) = (client.kv(), name(options, key));
+        let kv = client.kv();
+        let name = name(options, key);
         reads.spawn(async move { (key, kv.get(name).await) });
     }
     let mut versions = vec![0; options.keys as usize];
@@ -292,13 +299,16 @@ struct Writer {
 
 impl Writer {
     /// Writes until halted. Returns the tasks that are still resolving unknown outcomes.
-    async fn run(mut self, writer: u32) -> JoinSet<()> {
+    async fn run(mut self, index: u32) -> JoinSet<()> {
         let kv = self.client.kv();
-        let mut key = writer % self.options.keys;
-        let pause = (self.options.rate > 0)
-            .then(|| Duration::from_secs_f64(f64::from(self.options.concurrency) / f64::from(self.options.rate)));
+        let mut key = index % self.options.keys;
+        // The writers share the rate equally.
+        let interval = match self.options.rate {
+            0 => None,
+            rate => Some(Duration::from_secs_f64(f64::from(self.options.concurrency) / f64::from(rate))),
+        };
         let value = bytes::Bytes::from("x".repeat(self.options.value_bytes as usize));
-        while !*self.halted.borrow() && self.take() {
+        while !*self.halted.borrow() && self.claim_write() {
             let started = Instant::now();
             match kv.put(name(&self.options, key), value.clone()).await {
                 Ok(_) => self.stats.acknowledged(key, started.elapsed()),
@@ -313,8 +323,8 @@ impl Writer {
                     self.pause(Duration::from_millis(100)).await;
                 }
             }
-            if let Some(pause) = pause {
-                self.pause(pause.saturating_sub(started.elapsed())).await;
+            if let Some(interval) = interval {
+                self.pause(interval.saturating_sub(started.elapsed())).await;
             }
             key = (key + self.options.concurrency) % self.options.keys;
         }
@@ -322,7 +332,7 @@ impl Writer {
     }
 
     /// Claims one write from the shared `--count` budget. Returns `false` if none remains.
-    fn take(&self) -> bool {
+    fn claim_write(&self) -> bool {
         self.remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1)).is_ok()
     }
 
@@ -334,6 +344,7 @@ impl Writer {
     }
 }
 
+/// Asks until it learns whether a timed-out write was executed. After any other error, the write stays unresolved.
 async fn resolve(client: Client, stats: Arc<Stats>, key: u32, ticket: Ticket) {
     loop {
         match client.resolve(ticket).await {

@@ -27,6 +27,7 @@ struct Counts {
     reported: u64,
 }
 
+/// The writes to one key. `executed` and `cancelled` count the `unknown` writes that have been resolved.
 #[derive(Clone, Copy, Debug, Default)]
 struct KeyCounts {
     acknowledged: u64,
@@ -85,9 +86,10 @@ impl Stats {
     pub(super) fn resolved(&self, key: u32, executed: bool) {
         let mut counts = self.counts();
         let key = &mut counts.keys[key as usize];
-        match executed {
-            true => key.executed += 1,
-            false => key.cancelled += 1,
+        if executed {
+            key.executed += 1;
+        } else {
+            key.cancelled += 1;
         }
     }
 
@@ -103,16 +105,19 @@ impl Stats {
         let mut mismatches = Vec::new();
         for (index, ((key, before), after)) in (0..).zip(counts.keys.iter().zip(before).zip(after)) {
             let least = before + key.acknowledged + key.executed;
-            let most = least + key.unknown - key.executed - key.cancelled;
+            let unresolved = key.unknown - key.executed - key.cancelled;
+            let most = least + unresolved;
             if !(least..=most).contains(after) {
                 let expected = if least == most { least.to_string() } else { format!("{least} to {most}") };
                 let key = crate::text::one_line(name(options, index));
                 mismatches.push(format!("key \"{key}\" has version {after}, expected {expected}"));
             }
         }
+
         let sum = |count: fn(&KeyCounts) -> u64| counts.keys.iter().map(count).sum::<u64>();
-        let (executed, cancelled, unknown) =
-            (sum(|key| key.executed), sum(|key| key.cancelled), sum(|key| key.unknown));
+        let executed = sum(|key| key.executed);
+        let cancelled = sum(|key| key.cancelled);
+        let unknown = sum(|key| key.unknown);
         let ended = counts.ended.unwrap_or_else(Instant::now);
         let versions = after.iter().sum::<u64>().saturating_sub(before.iter().sum());
         let all_failed = versions == 0 && counts.errors + unknown > 0;

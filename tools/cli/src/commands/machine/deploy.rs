@@ -87,12 +87,13 @@ impl Deployer {
     /// As for [`Self::upload`] and [`Self::activate`].
     pub async fn deploy(&self, module: &Module, target: Target, notice: impl Fn(String)) -> Result<(), CliError> {
         self.upload(module).await?;
-        match self.activate(target, notice).await? {
-            true => Ok(()),
-            false => Err(CliError::Failed(format!(
+        let is_stored = self.activate(target, notice).await?;
+        if !is_stored {
+            return Err(CliError::Failed(format!(
                 "another upload replaced code {} before it was activated; try again",
                 short(target.id)
-            ))),
+            )));
         }
+        Ok(())
     }
 }

@@ -126,7 +126,8 @@ impl MachineArgs {
 /// # Errors
 /// Returns the command's error.
 pub async fn run(args: MachineArgs) -> Result<(), CliError> {
-    let (output, operator) = (args.output.output, args.operator.map(|operator| *operator));
+    let output = args.output.output;
+    let operator = args.operator.map(|operator| *operator);
     match args.command {
         MachineCommand::New(args) => project::new(&args, output),
         MachineCommand::Build(args) => project::build(&args, output),

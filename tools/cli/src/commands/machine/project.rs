@@ -79,7 +79,8 @@ pub fn new(NewArgs { name, language, example }: &NewArgs, output: Output) -> Res
 #[cfg(feature = "wasm")]
 pub fn build(args: &BuildArgs, output: Output) -> Result<(), CliError> {
     let built = lockstep_project::build(&args.directory).map_err(explain)?;
-    let (path, resource) = (shown(&built.path), built.resource.as_deref().map(shown));
+    let path = shown(&built.path);
+    let resource = built.resource.as_deref().map(shown);
     let mut text = format!("built {path} ({} KiB) with the SHA-256 {}", built.size.div_ceil(1024), built.sha256);
     if let Some(resource) = &resource {
         text += &format!("\n{resource} now names this code");
@@ -99,7 +100,8 @@ pub fn build(_: &BuildArgs, _: Output) -> Result<(), CliError> {
 /// Fails if the project has no copy, or if the update would lose edits or a newer version.
 pub fn update_sdk(args: &UpdateArgs, output: Output) -> Result<(), CliError> {
     let updated = lockstep_project::update_sdk(&args.directory, args.force).map_err(explain)?;
-    let (version, backup) = (updated.version, updated.backup.as_deref().map(shown));
+    let version = updated.version;
+    let backup = updated.backup.as_deref().map(shown);
     let mut text = match &updated.previous {
         _ if updated.changed == 0 => format!("the SDK is already version {version}"),
         Some(previous) if previous != version => format!("updated the SDK from version {previous} to {version}"),

@@ -21,14 +21,19 @@ pub async fn run(service: &ServiceOptions, operator: Option<Operator>, output: O
     let rows = survey::survey_service(service).await?;
     let status = view::machine(&rows)
         .ok_or_else(|| CliError::failed("no replica has loaded the state machine's status yet; see `status`"))?;
-    let (mut text, mut value) = (text(status), status_value(status));
+    let mut text = text(status);
+    let mut value = status_value(status);
+
     let backfills = view::outbox(&rows).map_or(&[][..], |outbox| &outbox.backfills);
     for Backfill { name, keys, is_failing, .. } in backfills {
         let state = if *is_failing { "failing" } else { "running" };
         text += &format!("\nbackfill          {name}: {state}, {keys} keys converted");
     }
-    value["backfills"] =
-        backfills.iter().map(|it| json!({"name": it.name, "keys": it.keys, "failing": it.is_failing})).collect();
+    value["backfills"] = backfills
+        .iter()
+        .map(|backfill| json!({"name": backfill.name, "keys": backfill.keys, "failing": backfill.is_failing}))
+        .collect();
+
     if let Some(named) = operator.and_then(|operator| operator.named) {
         text += &format!("\nresource names    {named}");
         value["resourceSha256"] = json!(named.to_string());
@@ -38,9 +43,12 @@ pub async fn run(service: &ServiceOptions, operator: Option<Operator>, output: O
 
 fn text(status: &MachineStatus) -> String {
     let Deployment { version, active, limits, previous, staged, failed } = &status.deployment;
-    let staged = staged.map(|staged| match staged.is_complete() {
-        true => staged.upload.id.to_string(),
-        false => format!("{} (incomplete: {} of {} bytes)", staged.upload.id, staged.received, staged.upload.size),
+    let staged = staged.map(|staged| {
+        if staged.is_complete() {
+            staged.upload.id.to_string()
+        } else {
+            format!("{} (incomplete: {} of {} bytes)", staged.upload.id, staged.received, staged.upload.size)
+        }
     });
     let memory = match limits.memory_bytes {
         bytes if bytes.is_multiple_of(1 << 20) => format!("{} MiB", bytes >> 20),
@@ -97,8 +105,12 @@ pub fn status_value(status: &MachineStatus) -> Value {
 
 /// Returns the structured form of a failure.
 pub fn failure_value(Failure { code, detail }: &Failure) -> Value {
-    let fields = [("code".into(), json!(code.name())), ("message".into(), json!(code.description()))];
-    Map::from_iter(fields.into_iter().chain([text_or_hex("detail", detail)])).into()
+    let fields = [
+        ("code".into(), json!(code.name())),
+        ("message".into(), json!(code.description())),
+        text_or_hex("detail", detail),
+    ];
+    Map::from_iter(fields).into()
 }
 
 #[cfg(test)]

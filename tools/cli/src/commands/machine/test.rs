@@ -40,6 +40,7 @@ pub struct TestArgs {
 /// # Errors
 /// Fails if an input is invalid, or the test finds a fault.
 pub fn run(args: &TestArgs, output: Output) -> Result<(), CliError> {
+    // WebAssembly needs a large stack.
     let report = thread::scope(|scope| {
         let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, || test(args));
         let thread = thread.map_err(|error| CliError::Failed(format!("failed to start a thread: {error}")))?;
@@ -50,8 +51,13 @@ pub fn run(args: &TestArgs, output: Output) -> Result<(), CliError> {
 }
 
 fn test(args: &TestArgs) -> Result<Report, CliError> {
-    let path = args.file.clone().map_or_else(project::module_file, Ok)?;
-    let (requests, limits) = (read_requests(&args.requests)?, project::limits()?);
+    let path = match &args.file {
+        Some(file) => file.clone(),
+        None => project::module_file()?,
+    };
+    let requests = read_requests(&args.requests)?;
+    let limits = project::limits()?;
+
     let mut options = Options::default();
     let machine = WasmMachine::new(logging_to(&options.log));
     let load = |path: &Path| {
@@ -59,11 +65,13 @@ fn test(args: &TestArgs) -> Result<Report, CliError> {
         machine.load(&code).map_err(|error| CliError::Failed(format!("{}: {error}", path.display())))?;
         Ok::<_, CliError>(code)
     };
+
     let spinner = progress::spinner("compiling");
     options.seeds = args.seed.map(Seeds::One).or(args.seeds.map(Seeds::Count)).unwrap_or_default();
     options.declaration = declaration(&project::destinations()?, Vec::new());
     options.against = args.against.as_deref().map(load).transpose()?;
     let code = load(&path)?;
+
     spinner.set_prefix("testing");
     lockstep_tester::test(Arc::new(machine), &code, &requests, &options).map_err(CliError::failed)
 }

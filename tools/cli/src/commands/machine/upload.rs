@@ -86,22 +86,30 @@ impl DeployOptions {
 /// # Errors
 /// Fails if the file is not a state machine, or the upload or the activation fails.
 pub async fn upload(args: UploadArgs, operator: Option<Operator>, output: Output) -> Result<(), CliError> {
-    if operator.is_some() && args.options.steps.or(args.options.memory).is_some() {
+    let sets_limits = args.options.steps.is_some() || args.options.memory.is_some();
+    if operator.is_some() && sets_limits {
         return Err(CliError::Usage("the operator sets the limits; change spec.stateMachine.wasm.limits".to_owned()));
     }
     if args.no_activate && args.options.service.draft().is_some() {
         return Err(CliError::Usage("a proposal both uploads and activates code; remove --no-activate".to_owned()));
     }
-    let path = args.file.map_or_else(project::module_file, Ok)?;
+
+    let path = match args.file {
+        Some(file) => file,
+        None => project::module_file()?,
+    };
     let module = module::read(&path)?;
     let (deployer, deployment) = args.options.connect("machine upload").await?;
-    let (id, activates) = (module.id(), operator.is_none() && !args.no_activate);
+    let id = module.id();
+    let activates = operator.is_none() && !args.no_activate;
     let spinner = progress::spinner(format!("uploading code {}", module::short(id)));
-    match activates {
-        true => deployer.deploy(&module, args.options.target(id, &deployment), notice(&spinner)).await?,
-        false => deployer.upload(&module).await?,
+    if activates {
+        deployer.deploy(&module, args.options.target(id, &deployment), notice(&spinner)).await?;
+    } else {
+        deployer.upload(&module).await?;
     }
     drop(spinner);
+
     let active = activates || deployment.active.is_some_and(|active| active.id == id);
     let next = match &operator {
         _ if active => "the code is active".to_owned(),

@@ -179,33 +179,39 @@ pub async fn run(mut args: OutboxArgs) -> Result<(), CliError> {
         OutboxCommand::Retry { destination, ids, .. } => retry(&outbox, &destination, &ids).await?,
         OutboxCommand::Pause(_) => set_paused(&outbox, true).await?,
         OutboxCommand::Resume(_) => set_paused(&outbox, false).await?,
-        OutboxCommand::Cancel(MessageArgs { destination, id, .. }) => match outbox.cancel(&destination, id).await? {
-            true => (format!("cancelled message {id} to {destination}"), json!({"destination": destination, "id": id})),
-            false => {
+        OutboxCommand::Cancel(MessageArgs { destination, id, .. }) => {
+            if !outbox.cancel(&destination, id).await? {
                 let hint = "`outbox discard` removes an unhandled one";
                 return Err(CliError::Unmet(format!("no message {id} to {destination} awaits an answer; {hint}")));
             }
-        },
-        OutboxCommand::Discard(MessageArgs { destination, id, .. }) => match outbox.discard(&destination, id).await? {
-            true => (format!("discarded message {id} to {destination}"), json!({"destination": destination, "id": id})),
-            false => return Err(CliError::Unmet(format!("there is no message {id} to {destination}"))),
-        },
+            (format!("cancelled message {id} to {destination}"), json!({"destination": destination, "id": id}))
+        }
+        OutboxCommand::Discard(MessageArgs { destination, id, .. }) => {
+            if !outbox.discard(&destination, id).await? {
+                return Err(CliError::Unmet(format!("there is no message {id} to {destination}")));
+            }
+            (format!("discarded message {id} to {destination}"), json!({"destination": destination, "id": id}))
+        }
         OutboxCommand::AssignSender { sender, caller, .. } => {
             let caller = caller_name("CALLER", caller, args.service.credentials.is_some())?;
             outbox.assign_sender(sender, &caller).await?;
             (format!("assigned sender {sender} to {caller:?}"), json!({"sender": sender.to_string()}))
         }
-        OutboxCommand::ForgetSender { sender, .. } => match outbox.forget_sender(sender).await? {
-            true => (format!("forgot sender {sender}"), json!({"sender": sender.to_string()})),
-            false => return Err(CliError::Unmet(format!("the service keeps no results for sender {sender}"))),
-        },
+        OutboxCommand::ForgetSender { sender, .. } => {
+            if !outbox.forget_sender(sender).await? {
+                return Err(CliError::Unmet(format!("the service keeps no results for sender {sender}")));
+            }
+            (format!("forgot sender {sender}"), json!({"sender": sender.to_string()}))
+        }
     };
     args.output.output.print(text.trim_end().as_bytes(), &value)
 }
 
 /// Returns what the replicas learn about a resource's destinations.
 pub fn declaration(destinations: &[resource::Destination], workers: Vec<String>) -> Declaration {
-    Declaration::new(destinations.iter().map(|it| Destination::new(&it.name, it.is_lockstep())).collect(), workers)
+    let declared =
+        destinations.iter().map(|destination| Destination::new(&destination.name, destination.is_lockstep()));
+    Declaration::new(declared.collect(), workers)
 }
 
 /// Returns the names by which the service will know these workers.
@@ -230,21 +236,28 @@ fn caller_name(argument: &str, text: String, is_byzantine: bool) -> Result<Strin
     }
 }
 
+/// Retries the messages with these ids, or all messages to the destination if there are no ids.
 async fn retry(outbox: &Outbox, destination: &str, ids: &[u64]) -> Result<Printed, CliError> {
-    let (mut count, mut after) = (0, 0);
+    let mut count = 0;
     for ids in ids.chunks(BATCH_MAX) {
         count += outbox.retry(destination, ids.to_vec()).await?;
     }
-    // The machine may keep sending, so this ends with as many messages as there are now.
-    let backlogs = if ids.is_empty() { outbox.status().await?.backlogs } else { Vec::new() };
-    let mut left = backlogs.iter().find(|it| it.destination == destination).map_or(0, |it| it.messages);
-    while left > 0 {
-        let page = outbox.list(Cursor::new(destination, after, left.min(BATCH_MAX as u64) as u32)).await?;
-        let ids: Vec<u64> = page.messages.iter().map(|(message, _)| message.key.id).collect();
-        let Some(last) = ids.last() else { break };
-        (after, left) = (*last, left.saturating_sub(ids.len() as u64));
-        count += outbox.retry(destination, ids).await?;
+    if ids.is_empty() {
+        // The machine may keep sending, so this ends with as many messages as there are now.
+        let backlogs = outbox.status().await?.backlogs;
+        let backlog = backlogs.iter().find(|backlog| backlog.destination == destination);
+        let mut left = backlog.map_or(0, |backlog| backlog.messages);
+        let mut after = 0;
+        while left > 0 {
+            let page = outbox.list(Cursor::new(destination, after, left.min(BATCH_MAX as u64) as u32)).await?;
+            let ids: Vec<u64> = page.messages.iter().map(|(message, _)| message.key.id).collect();
+            let Some(last) = ids.last() else { break };
+            after = *last;
+            left = left.saturating_sub(ids.len() as u64);
+            count += outbox.retry(destination, ids).await?;
+        }
     }
+
     if count == 0 {
         show::check_exists(outbox, destination).await?;
         let hint = "one that is waiting follows an earlier message with its order key";

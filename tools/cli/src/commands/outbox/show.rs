@@ -17,34 +17,51 @@ use crate::text::{one_line, text_or_hex};
 pub async fn status(outbox: &Outbox) -> Result<Printed, CliError> {
     let status = outbox.status().await?;
     let destinations: Vec<Value> = names(&status).into_iter().map(|name| destination(&status, name)).collect();
-    let senders = status.senders.iter();
-    let senders: Vec<Value> = senders
-        .map(|it| json!({"sender": it.stream.to_string(), "bytes": it.bytes, "last": format_time(it.last)}))
+    let senders: Vec<Value> = status
+        .senders
+        .iter()
+        .map(|sender| {
+            json!({"sender": sender.stream.to_string(), "bytes": sender.bytes, "last": format_time(sender.last)})
+        })
         .collect();
-    let mut text = String::from(if status.is_paused { "delivery is paused until `outbox resume`\n\n" } else { "" });
-    text += &match destinations.is_empty() {
-        true => "the service has no destinations\n".to_owned(),
-        false => table(["destination", "type", "messages", "unhandled", "bytes", "oldest"], &destinations),
-    };
+
+    let mut text = String::new();
+    if status.is_paused {
+        text += "delivery is paused until `outbox resume`\n\n";
+    }
+    if destinations.is_empty() {
+        text += "the service has no destinations\n";
+    } else {
+        text += &table(["destination", "type", "messages", "unhandled", "bytes", "oldest"], &destinations);
+    }
     if !senders.is_empty() {
         text += &format!("\n{}", table(["sender", "bytes", "last"], &senders));
     }
-    let (paused, workers) = (status.is_paused, &status.declaration.workers);
-    Ok((text, json!({"paused": paused, "destinations": destinations, "workers": workers, "senders": senders})))
+    let value = json!({
+        "paused": status.is_paused,
+        "destinations": destinations,
+        "workers": status.declaration.workers,
+        "senders": senders,
+    });
+    Ok((text, value))
 }
 
 /// Returns the destinations that are declared or still have messages.
 fn names(status: &OutboxStatus) -> BTreeSet<&str> {
-    let declared = status.declaration.destinations.iter().map(|it| &*it.name);
-    declared.chain(status.backlogs.iter().map(|it| &*it.destination)).collect()
+    let declared = status.declaration.destinations.iter().map(|destination| &*destination.name);
+    declared.chain(status.backlogs.iter().map(|backlog| &*backlog.destination)).collect()
 }
 
 fn destination(status: &OutboxStatus, name: &str) -> Value {
-    let kind = status.declaration.destination(name).map(|it| if it.is_lockstep { "Lockstep" } else { "HTTP" });
-    let backlog = status.backlogs.iter().find(|it| it.destination == name).cloned().unwrap_or_default();
+    let kind = match status.declaration.destination(name) {
+        Some(declared) if declared.is_lockstep => "Lockstep",
+        Some(_) => "HTTP",
+        None => "undeclared",
+    };
+    let backlog = status.backlogs.iter().find(|backlog| backlog.destination == name).cloned().unwrap_or_default();
     json!({
         "destination": name,
-        "type": kind.unwrap_or("undeclared"),
+        "type": kind,
         "messages": backlog.messages,
         "unhandled": backlog.unhandled,
         "bytes": backlog.bytes,
@@ -53,8 +70,11 @@ fn destination(status: &OutboxStatus, name: &str) -> Value {
 }
 
 pub async fn check_exists(outbox: &Outbox, destination: &str) -> Result<(), CliError> {
-    let missing = || CliError::Unmet(format!("the service has no destination {destination}; see `lockstep outbox`"));
-    names(&outbox.status().await?).contains(destination).then_some(()).ok_or_else(missing)
+    let status = outbox.status().await?;
+    if !names(&status).contains(destination) {
+        return Err(CliError::Unmet(format!("the service has no destination {destination}; see `lockstep outbox`")));
+    }
+    Ok(())
 }
 
 pub async fn list(outbox: &Outbox, destination: &str, mut after: u64, limit: u64) -> Result<Printed, CliError> {
@@ -66,21 +86,26 @@ pub async fn list(outbox: &Outbox, destination: &str, mut after: u64, limit: u64
         if page.messages.is_empty() {
             break None;
         }
-        let histories = outbox.history(destination, page.messages.iter().map(|(it, _)| it.key.id).collect()).await?;
+        let ids = page.messages.iter().map(|(message, _)| message.key.id).collect();
+        let histories = outbox.history(destination, ids).await?;
         for (index, (found, state)) in page.messages.iter().enumerate() {
             if messages.len() as u64 == limit {
                 break 'pages Some(after);
             }
             after = found.key.id;
-            messages.push(message(found, state, histories.as_ref().and_then(|all| all.get(index))));
+            let history = histories.as_ref().and_then(|histories| histories.get(index));
+            messages.push(message(found, state, history));
         }
     };
     if messages.is_empty() {
         check_exists(outbox, destination).await?;
     }
+
     let columns = ["id", "state", "sent", "method", "path", "key", "attempts", "running", "uncertain", "error"];
     let mut text = table(columns, &messages);
-    text.extend(next.map(|id| format!("more follow with --after {id}")));
+    if let Some(id) = next {
+        text += &format!("more follow with --after {id}");
+    }
     Ok((text, json!({"messages": messages, "next": next})))
 }
 
@@ -129,5 +154,6 @@ fn table<const COLUMNS: usize>(fields: [&str; COLUMNS], objects: &[Value]) -> St
         number => number.to_string().into(),
     };
     let rows: Vec<_> = objects.iter().map(|object| fields.map(|field| cell(&object[field]))).collect();
-    render(fields.map(str::to_uppercase).each_ref().map(String::as_str), &rows, has_colours())
+    let header = fields.map(str::to_uppercase);
+    render(header.each_ref().map(String::as_str), &rows, has_colours())
 }

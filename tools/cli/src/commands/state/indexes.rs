@@ -32,29 +32,42 @@ pub(super) struct SearchArgs {
 pub(super) async fn list(state: &State, format: Format) -> Result<(), CliError> {
     let indexes = state.indexes().await?;
     let row = |Index { name, prefix, fields, is_unique, state, .. }: &Index| {
-        let (fields, unique) = (one_line(fields.join(", ")), if *is_unique { "yes" } else { "no" });
+        let fields = one_line(fields.join(", "));
+        let unique = if *is_unique { "yes" } else { "no" };
         [name.clone(), one_line(prefix), fields, unique.to_owned(), state.name().to_owned()].map(Cell::from)
     };
-    let text = match Vec::from_iter(indexes.iter().map(row)) {
-        rows if rows.is_empty() => "the state machine declares no index".to_owned(),
-        rows => render(["NAME", "PREFIX", "FIELDS", "UNIQUE", "STATE"], &rows, has_colours()),
+    let text = if indexes.is_empty() {
+        "the state machine declares no index".to_owned()
+    } else {
+        let rows: Vec<_> = indexes.iter().map(row).collect();
+        render(["NAME", "PREFIX", "FIELDS", "UNIQUE", "STATE"], &rows, has_colours())
     };
     format.output.print(text.trim_end().as_bytes(), &value(&indexes))
 }
 
 /// Returns the structured form of a list of indexes.
 pub(crate) fn value(indexes: &[Index]) -> Value {
-    let value = |Index { name, prefix, fields, is_unique, state, .. }: &Index| json!({"name": name, "prefix": prefix, "fields": fields, "unique": is_unique, "state": state.name()});
+    let value = |Index { name, prefix, fields, is_unique, state, .. }: &Index| {
+        json!({
+            "name": name,
+            "prefix": prefix,
+            "fields": fields,
+            "unique": is_unique,
+            "state": state.name(),
+        })
+    };
     json!({ "indexes": Value::from_iter(indexes.iter().map(value)) })
 }
 
 pub(super) async fn search(state: &State, args: SearchArgs, format: Format) -> Result<(), CliError> {
     let SearchArgs { index, search, cursor, keys_only } = args;
-    let page = read(state, &index, &search, cursor.as_deref(), if keys_only { 0 } else { u32::MAX }).await?;
+    let value_bytes = if keys_only { 0 } else { u32::MAX };
+    let page = read(state, &index, &search, cursor.as_deref(), value_bytes).await?;
     let mut listing = Listing::new(io::stdout(), format, keys_only);
-    listing.append(page.entries.iter().map(|it| Item { key: &it.key, value: &it.value, version: None }))?;
+    listing.append(page.entries.iter().map(|entry| Item { key: &entry.key, value: &entry.value, version: None }))?;
     let advice = page.cursor.as_ref().map(|cursor| format!("--cursor {}", one_line(cursor)));
-    listing.finish_with(Map::from_iter(page.cursor.map(|cursor| ("cursor".to_owned(), cursor.into()))), advice)
+    let fields = Map::from_iter(page.cursor.map(|cursor| ("cursor".to_owned(), cursor.into())));
+    listing.finish_with(fields, advice)
 }
 
 /// Returns the page of a search after a cursor.
@@ -69,8 +82,9 @@ pub(crate) async fn read(
         .map_err(|error| CliError::Usage(format!("the search is not a JSON object: {error}")))?;
     // The text stays as it is, because encoding it again could round a number.
     let search = match (cursor, search.trim_end().strip_suffix('}')) {
-        (Some(cursor), Some(open)) => {
-            format!("{open}{}\"cursor\":{}}}", if members.is_empty() { "" } else { "," }, json!(cursor))
+        (Some(cursor), Some(unclosed)) => {
+            let separator = if members.is_empty() { "" } else { "," };
+            format!("{unclosed}{separator}\"cursor\":{}}}", json!(cursor))
         }
         _ => search.to_owned(),
     };

@@ -21,7 +21,7 @@ use super::kv::listing::{Item, Listing};
 use super::kv::value::{NewValue, read_file};
 use crate::CliError;
 use crate::connect::kind::{Access, require_wasm};
-use crate::connect::options::{AdminOptions, ServiceOptions};
+use crate::connect::options::AdminOptions;
 use crate::files::input;
 use crate::output::{OutputOptions, print_raw};
 use crate::values::positive;
@@ -153,7 +153,8 @@ pub async fn run(StateArgs { admin, output, hex, command }: StateArgs) -> Result
     };
     match command {
         StateCommand::Get { key, raw } => {
-            let (key, raw) = (format.decode(key)?, format.output.check_raw(raw)?);
+            let key = format.decode(key)?;
+            let raw = format.output.check_raw(raw)?;
             let value = connect(Access::Read).await?.get(key.clone()).await?;
             let value = value.ok_or_else(|| missing(&key, format))?;
             let fields = Map::from_iter([format.field("key", &key), format.field("value", &value)]);
@@ -167,21 +168,26 @@ pub async fn run(StateArgs { admin, output, hex, command }: StateArgs) -> Result
             {
                 return Err(CliError::Usage("only one of the two values can come from standard input".to_owned()));
             }
-            let (key, ServiceOptions { timeout, .. }) = (format.decode(key)?, &admin.service);
-            let (expected, value) = (expect.value(format)?, value.read(format, REQUEST_BYTES_MAX, *timeout)?);
+            let key = format.decode(key)?;
+            let expected = expect.value(format)?;
+            let value = value.read(format, REQUEST_BYTES_MAX, admin.service.timeout)?;
             let state = connect(Access::Write).await?;
-            let old = match &expected {
-                None if !expect_absent => state.get(key.clone()).await.map_err(explain)?,
-                expected => expected.clone(),
-            };
+
+            // The old value has the marks of the types. If the write has a condition, that says what the old value is.
+            let has_condition = expected.is_some() || expect_absent;
+            let old = if has_condition { expected.clone() } else { state.get(key.clone()).await.map_err(explain)? };
             let kept = types::keep(&old.unwrap_or_default(), &value, !exact);
+
             let change = Change { key, value: Some(kept.value.into()), expected, expects_absent: expect_absent };
             write(&state, change, format).await?;
-            kept.notes.iter().for_each(|note| eprintln!("lockstep: {note}"));
+            for note in &kept.notes {
+                eprintln!("lockstep: {note}");
+            }
             Ok(())
         }
         StateCommand::Delete { key, expect } => {
-            let (key, expected) = (format.decode(key)?, expect.value(format)?);
+            let key = format.decode(key)?;
+            let expected = expect.value(format)?;
             let change = Change { key, value: None, expected, expects_absent: false };
             write(&connect(Access::Write).await?, change, format).await
         }
@@ -194,20 +200,23 @@ fn missing(key: &[u8], format: Format) -> CliError {
 
 async fn scan(state: &State, args: ScanArgs, format: Format) -> Result<(), CliError> {
     let decode = |option: &Option<OsString>| format.decode(option.as_deref().unwrap_or_default());
-    let (mut range, mut remaining) = (Range::new(decode(&args.prefix)?, 0), args.limit.unwrap_or(u64::MAX));
+    let mut range = Range::new(decode(&args.prefix)?, 0);
     range.start = decode(&args.from)?;
+    let mut remaining = args.limit.unwrap_or(u64::MAX);
+    let value_bytes = if args.keys_only { 0 } else { u32::MAX };
     let mut listing = Listing::new(io::stdout(), format, args.keys_only);
     let next = loop {
         // One key beyond the limit is the place at which to continue.
         range.limit = remaining.saturating_add(1).min(BATCH_MAX as u64) as u32;
-        let mut page = state.scan(range.clone(), if args.keys_only { 0 } else { u32::MAX }).await?;
-        let next = usize::try_from(remaining).ok().and_then(|index| page.items.get(index)).cloned();
-        page.items.truncate(remaining.try_into().unwrap_or(usize::MAX));
+        let mut page = state.scan(range.clone(), value_bytes).await?;
+        let wanted = usize::try_from(remaining).unwrap_or(usize::MAX);
+        let beyond_limit = page.items.get(wanted).map(|entry| entry.key.clone());
+        page.items.truncate(wanted);
         remaining -= page.items.len() as u64;
-        listing.append(page.items.iter().map(|it| Item { key: &it.key, value: &it.value, version: None }))?;
-        match page.items.last().filter(|_| page.has_more && next.is_none()) {
-            Some(last) => range = range.after(&last.key),
-            None => break next.map(|entry| entry.key),
+        listing.append(page.items.iter().map(|entry| Item { key: &entry.key, value: &entry.value, version: None }))?;
+        match page.items.last() {
+            Some(last) if page.has_more && beyond_limit.is_none() => range = range.after(&last.key),
+            _ => break beyond_limit,
         }
     };
     listing.finish(next.as_ref())
@@ -217,11 +226,13 @@ async fn write(state: &State, change: Change, format: Format) -> Result<(), CliE
     let Change { key, value, expected, expects_absent } = change;
     let guard =
         if expected.is_some() || expects_absent { Guard::expecting(expected.as_deref()) } else { Guard::Always };
-    let (is_deletion, shown) = (value.is_none(), format.describe(&key));
+    let is_deletion = value.is_none();
+    let shown = format.describe(&key);
     match state.write(key.clone(), value, guard).await.map_err(explain)? {
         Written::Done => {
             let fields = Map::from_iter([format.field("key", &key), ("deleted".to_owned(), json!(is_deletion))]);
-            format.output.print(format!("{} {shown}", if is_deletion { "deleted" } else { "set" }).as_bytes(), &fields)
+            let verb = if is_deletion { "deleted" } else { "set" };
+            format.output.print(format!("{verb} {shown}").as_bytes(), &fields)
         }
         Written::Missing => Err(missing(&key, format)),
         _ => {

@@ -4,6 +4,17 @@
 //! `bigint`, and Rust puts a space after a key such as `"7"` that is text. A repair puts those marks back, since they
 //! change nothing for another reader. A tool may also round a large integer, or write `1.0` as `1`. The user may have
 //! meant that, so a repair only warns of it.
+//!
+//! A value gets a mark if the old value at the same path had one, or if all old values with the same *pattern* had one.
+//! A pattern is a path without its indexes. With `~` for the mark of a `bigint`:
+//!
+//! ```text
+//! old       {"n":1,"items":[{"due":5~}]}
+//! new       {"n":2,"items":[{"due":6},{"due":7}]}
+//! written   {"n":2,"items":[{"due":6~},{"due":7~}]}
+//! ```
+//!
+//! The 6 has the path `value.items[0].due`, as the 5 had. The 7 shares only its pattern, `value.items[].due`.
 
 use std::collections::HashMap;
 
@@ -27,14 +38,18 @@ pub struct Kept {
 /// A number, or a key that looks like a number or a boolean.
 struct Token<'a> {
     text: &'a str,
+    /// The offset after the token, which is the place of its mark.
     end: usize,
+    /// The mark that a token of this kind can have.
     mark: &'static str,
     is_marked: bool,
+    /// The place in the record, such as `value.items[0].due`.
     path: String,
     /// The path without indexes, which the similar parts of a record share.
     pattern: String,
 }
 
+/// One step of a path: into an array, or into an object.
 enum Step {
     Index(usize),
     Key(String),
@@ -46,16 +61,21 @@ fn is_integer(number: &str) -> bool {
 
 /// Returns whether TypeScript reads a number as a `bigint` without a mark.
 fn is_large_integer(number: &str) -> bool {
-    is_integer(number) && number.parse().is_ok_and(|it: f64| it.abs() > SAFE_INTEGER_MAX)
+    is_integer(number) && number.parse().is_ok_and(|value: f64| value.abs() > SAFE_INTEGER_MAX)
 }
 
-/// Returns nothing unless the value is JSON.
+/// Returns the tokens of a value in their order, or none if the value is not JSON.
 fn tokens(value: &[u8]) -> Vec<Token<'_>> {
     let Ok(json) = str::from_utf8(value) else { return Vec::new() };
     if serde_json::from_str::<IgnoredAny>(json.trim_start_matches('\u{feff}')).is_err() {
         return Vec::new();
     }
-    let (mut tokens, mut steps, mut end) = (Vec::new(), Vec::new(), 0);
+
+    // The text is valid JSON, so the scan needs no checks. It skips white space, colons, `true`, `false` and `null`.
+    let mut tokens = Vec::new();
+    // The path to the current position.
+    let mut steps = Vec::new();
+    let mut end = 0;
     while let Some(first) = value.get(end) {
         let start = end;
         end += 1;
@@ -73,29 +93,32 @@ fn tokens(value: &[u8]) -> Vec<Token<'_>> {
                     end += if value[end] == b'\\' { 2 } else { 1 };
                 }
                 end += 1;
-                if json[end..].trim_start().starts_with(':') {
-                    let key: String = serde_json::from_str(&json[start..end]).unwrap_or_default();
-                    let is_ambiguous = key.parse::<i128>().is_ok() || key.parse::<bool>().is_ok();
-                    steps.pop();
-                    let pattern = place(&steps, false);
-                    steps.push(Step::Key(key));
-                    let (text, path, is_marked) =
-                        (&json[start..end], place(&steps, true), json[end..].starts_with(" :"));
-                    tokens.extend(is_ambiguous.then_some(Token {
-                        text,
-                        end,
-                        mark: TEXT_KEY_MARK,
-                        is_marked,
-                        path,
-                        pattern,
-                    }));
+                let is_key = json[end..].trim_start().starts_with(':');
+                if !is_key {
+                    continue;
+                }
+                let text = &json[start..end];
+                let key: String = serde_json::from_str(text).unwrap_or_default();
+                let is_ambiguous = key.parse::<i128>().is_ok() || key.parse::<bool>().is_ok();
+                // The key replaces the previous one in the path. All keys of an object have that object's pattern.
+                steps.pop();
+                let pattern = pattern_of(&steps);
+                steps.push(Step::Key(key));
+                if is_ambiguous {
+                    let is_marked = json[end..].starts_with(" :");
+                    tokens.push(Token { text, end, mark: TEXT_KEY_MARK, is_marked, path: path_of(&steps), pattern });
                 }
             }
             b'-' | b'0'..=b'9' => {
                 end += value[end..].iter().take_while(|byte| byte.is_ascii_digit() || b".eE+-".contains(byte)).count();
-                let (text, is_marked) = (&json[start..end], json[end..].starts_with(BIGINT_MARK));
-                let (path, pattern) = (place(&steps, true), place(&steps, false));
-                tokens.push(Token { text, end, mark: BIGINT_MARK, is_marked, path, pattern });
+                tokens.push(Token {
+                    text: &json[start..end],
+                    end,
+                    mark: BIGINT_MARK,
+                    is_marked: json[end..].starts_with(BIGINT_MARK),
+                    path: path_of(&steps),
+                    pattern: pattern_of(&steps),
+                });
             }
             _ => {}
         }
@@ -103,13 +126,26 @@ fn tokens(value: &[u8]) -> Vec<Token<'_>> {
     tokens
 }
 
-fn place(steps: &[Step], has_indexes: bool) -> String {
-    steps.iter().fold("value".to_owned(), |path, step| match step {
-        Step::Index(index) if has_indexes => format!("{path}[{index}]"),
-        Step::Index(_) => format!("{path}[]"),
-        Step::Key(key) if key.chars().all(|it| it.is_alphanumeric() || it == '_') => format!("{path}.{key}"),
-        Step::Key(key) => format!("{path}[{key:?}]"),
-    })
+fn path_of(steps: &[Step]) -> String {
+    format_steps(steps, true)
+}
+
+fn pattern_of(steps: &[Step]) -> String {
+    format_steps(steps, false)
+}
+
+fn format_steps(steps: &[Step], has_indexes: bool) -> String {
+    let is_word = |key: &str| key.chars().all(|character| character.is_alphanumeric() || character == '_');
+    let mut path = "value".to_owned();
+    for step in steps {
+        path += &match step {
+            Step::Index(index) if has_indexes => format!("[{index}]"),
+            Step::Index(_) => "[]".to_owned(),
+            Step::Key(key) if is_word(key) => format!(".{key}"),
+            Step::Key(key) => format!("[{key:?}]"),
+        };
+    }
+    path
 }
 
 /// Compares a new value with the one that it replaces. With `restores`, it gets the marks that it lacks.
@@ -118,27 +154,47 @@ pub fn keep(old: &[u8], new: &[u8], restores: bool) -> Kept {
     let by_path: HashMap<_, _> = old.iter().map(|token| ((token.mark, &token.path), token)).collect();
     let mut are_all_marked = HashMap::new();
     for token in &old {
+        // A large integer is a bigint without a mark, so it says nothing about its pattern.
         if !is_large_integer(token.text) {
             *are_all_marked.entry((token.mark, &token.pattern)).or_insert(true) &= token.is_marked;
         }
     }
-    let [mut bigints, mut keys, mut rounded, mut converted] = [const { Vec::new() }; 4];
-    let (mut value, mut copied) = (Vec::with_capacity(new.len()), 0);
+
+    // The places that the notes name.
+    let mut bigints = Vec::new();
+    let mut keys = Vec::new();
+    let mut rounded = Vec::new();
+    let mut converted = Vec::new();
+    // `value` holds the first `copied` bytes of `new`, with their marks.
+    let mut value = Vec::with_capacity(new.len());
+    let mut copied = 0;
     for token in tokens(new) {
         let before = by_path.get(&(token.mark, &token.path));
+        // A large integer that has become a small one needs a mark to remain a bigint.
         let has_shrunk = |before: &Token<'_>| is_large_integer(before.text) && !is_large_integer(token.text);
-        let was_marked = before.is_some_and(|before| before.is_marked || has_shrunk(before))
-            || are_all_marked.get(&(token.mark, &token.pattern)) == Some(&true);
+        let is_path_marked = before.is_some_and(|before| before.is_marked || has_shrunk(before));
+        let is_pattern_marked = are_all_marked.get(&(token.mark, &token.pattern)) == Some(&true);
         let is_key = token.mark == TEXT_KEY_MARK;
-        if was_marked && !token.is_marked && (is_key || is_integer(token.text)) {
+        let can_have_mark = is_key || is_integer(token.text);
+        let has_lost_mark = (is_path_marked || is_pattern_marked) && can_have_mark && !token.is_marked;
+
+        if has_lost_mark {
             if restores {
-                value.extend([&new[copied..token.end], token.mark.as_bytes()].concat());
+                value.extend_from_slice(&new[copied..token.end]);
+                value.extend_from_slice(token.mark.as_bytes());
                 copied = token.end;
             }
-            if is_key { &mut keys } else { &mut bigints }.push(token.path);
-        } else if let Some(before) = before.filter(|before| !is_key && before.text != token.text)
+            if is_key {
+                keys.push(token.path);
+            } else {
+                bigints.push(token.path);
+            }
+        } else if !is_key
+            && let Some(before) = before
+            && before.text != token.text
             && before.text.parse::<f64>() == token.text.parse()
         {
+            // Another text for the same floating-point number is what a JSON tool leaves behind.
             let change = format!("{} ({} to {})", token.path, before.text, token.text);
             match [before.text, token.text].map(is_integer) {
                 [true, true] => rounded.push(change),
@@ -148,6 +204,7 @@ pub fn keep(old: &[u8], new: &[u8], restores: bool) -> Kept {
         }
     }
     value.extend(&new[copied..]);
+
     let (verb, advice) = if restores { ("kept", "; --exact would not") } else { ("warning: dropped", "") };
     let notes = [
         sentence(&format!("{verb} the type bigint of "), &bigints, advice),
@@ -166,10 +223,14 @@ pub fn keep(old: &[u8], new: &[u8], restores: bool) -> Kept {
     Kept { value, notes: notes.into_iter().flatten().collect() }
 }
 
+/// Returns a note that names up to [`PLACES_MAX`] of these places, unless there are none.
 fn sentence(start: &str, places: &[String], end: &str) -> Option<String> {
+    if places.is_empty() {
+        return None;
+    }
     let (named, others) = places.split_at(places.len().min(PLACES_MAX));
     let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-    (!named.is_empty()).then(|| format!("{start}{}{more}{end}", named.join(", ")))
+    Some(format!("{start}{}{more}{end}", named.join(", ")))
 }
 
 #[cfg(test)]
