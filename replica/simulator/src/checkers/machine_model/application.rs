@@ -115,11 +115,7 @@ impl MachineModel {
                 self.remove(id);
             }
             Control::CancelBackfill(_) => return reply(self.timers.remove(&Alarm::Backfill).is_some()),
-            Control::ForgetSender(_) | Control::AssignSender(..) => unreachable!("the only sender is alive"),
-            Control::TrustGateway(..) => unreachable!("the simulator has no gateway"),
-            Control::SetCouncil(_) | Control::Pass(..) => unreachable!("only Byzantine runs have a council"),
-            Control::SetRetention(_) => unreachable!("the simulated periods are part of the plan"),
-            Control::Repair(..) => unreachable!("the simulated admin repairs nothing"),
+            other => unreachable!("no simulated caller sends {other:?}"),
         }
         reply(true)
     }
