@@ -129,6 +129,14 @@ fn regression_seeds_pass() {
     run_all([208_996, 230_776, 232_496], Scenario::Short, &[]);
     // A former leader has fetched its own block back after a vote. Replacing that block loses nothing.
     run_all([220_121], Scenario::Short, &[]);
+    // A standby's only snapshot differs from that of a lost voter, and the service is idle.
+    run_all([257_822, 267_704], Scenario::Short, &[]);
+    // A manifest has a flipped bit, and has lost exactly its checksum.
+    run_all([267_190], Scenario::Short, &[]);
+    // A bit has flipped in the header of a last segment without batches.
+    run_all([270_520], Scenario::Short, &[]);
+    // All voters are fenced when they vote, and two are repaired before the third takes the lead.
+    run_all([273_675], Scenario::Short, &[]);
     // A transient error hits the read of the last copy of a block, while the log is being repaired.
     run_all([5_238], Scenario::Chaos, &[]);
 }

@@ -1,10 +1,12 @@
-//! Corrects flipped bits in a batch, for records of which no other log has a copy.
+//! Corrects flipped bits in a batch or a segment header, where nothing else says what was written.
 //!
 //! A digest does not say where the damage is, but it confirms a guess. So each bit of a damaged record is flipped in
 //! turn, until the record's digest matches. The batch is written back only if its own digest then matches too.
 
 use crate::error::IoFailure;
-use crate::format::{self, BATCH, BatchHeader, FRAME, Frame, segment_name};
+use crate::format::{
+    self, BATCH, BatchHeader, DecodedHeader, FRAME, Frame, SEGMENT_HEADER, SegmentHeader, segment_name,
+};
 use crate::{Disk, WalId};
 
 /// The size of the largest payload in which a flipped bit is looked for. The time grows with the square of the size,
@@ -42,6 +44,29 @@ impl BatchPlace {
         disk.sync(&name).map_err(IoFailure::of("sync", &name))?;
         Ok(true)
     }
+}
+
+/// Returns the header of a segment, if one flipped bit is all that is wrong with it. The disk stays unchanged.
+pub(crate) fn correct_segment_header(
+    disk: &impl Disk,
+    id: &WalId,
+    number: u64,
+) -> Result<Option<SegmentHeader>, IoFailure> {
+    let name = segment_name(number);
+    let mut head = [0; SEGMENT_HEADER];
+    disk.read_lossy(&name, 0, &mut head).map_err(IoFailure::of("read", &name))?;
+    for at in 0..SEGMENT_HEADER {
+        for bit in 0..8 {
+            head[at] ^= 1 << bit;
+            if let DecodedHeader::Valid(header) = SegmentHeader::decode(&head) {
+                // A recycled segment that is still a spare has the header of its earlier number.
+                let is_own = header.id == *id && header.segment == number;
+                return Ok(is_own.then_some(header));
+            }
+            head[at] ^= 1 << bit;
+        }
+    }
+    Ok(None)
 }
 
 /// Corrects each record in turn, because its frame says where the next one starts. Returns false if one stays damaged.

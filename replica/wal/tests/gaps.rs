@@ -245,6 +245,24 @@ fn damaged_segment_header_is_rewritten() {
 }
 
 #[test]
+fn flipped_bit_in_the_header_of_an_empty_last_segment_costs_nothing() {
+    let (batches, mut image) = small_log();
+    // A crash came after the header of the second segment was written, and the next start has sealed the first one.
+    image.get_mut(SECOND).unwrap()[DATA_AT..].fill(0);
+    let disk = MemDisk::of(image);
+    assert_eq!(open(&disk).unwrap().assert_prefix(&batches), 4);
+    let image = disk.killed();
+
+    for at in [0, 50, 252, SECTOR - 1] {
+        let disk = changed(&image, SECOND, |file| file[at] ^= 1);
+        assert!(matches!(open_err(&disk), OpenError::Corrupt { .. }));
+        let opened = open_damaged(&disk, &batches).unwrap_or_else(|error| panic!("byte {at}: {error}"));
+        assert_eq!(opened.recovery.last.map(|seq| seq.get()), Some(4));
+        assert_eq!(open(&MemDisk::of(disk.killed())).unwrap().assert_prefix(&batches), 4);
+    }
+}
+
+#[test]
 fn log_that_lost_its_end_keeps_the_batches_before_it() {
     let (batches, image) = small_log();
     let image = changed(&image, FIRST, |file| file[DATA_AT + BLOCK + 200] ^= 1).killed();

@@ -38,7 +38,7 @@ use std::collections::VecDeque;
 
 use lockstep_consensus::{Moment, Reject, Serve};
 use lockstep_proof::{EpochChange, History, ProofError, Verified};
-use lockstep_types::{Change, Epoch, FeatureLevel, Height, LogTime, ReplicaId};
+use lockstep_types::{Change, Epoch, FeatureLevel, Height, LogTime, ReplicaId, Slot};
 use lockstep_wal::{Disk, Writer};
 
 use crate::block_repair::BlockRepair;
@@ -194,7 +194,20 @@ impl<D: Disk> Engine<D> {
     /// This replica is not the leader, the current epoch is not `expected`, or the change is not possible now.
     pub fn change(&mut self, now: Moment, change: Change, expected: Epoch) -> Option<Result<Height, Reject>> {
         let (Model::Crash(crash), mut cx) = self.split() else { return None };
-        Some(crash.change(now, change, expected, &mut cx))
+        let result = crash.change(now, change, expected, &mut cx);
+        // Only a new snapshot clears such a member, and an idle service would never take one.
+        if result.is_err() && self.has_member_awaiting_confirmation(now) {
+            self.propose_snapshot(now);
+        }
+        Some(result)
+    }
+
+    /// Returns whether a running member counts as unfit only because no quorum has confirmed its snapshots.
+    fn has_member_awaiting_confirmation(&self, now: Moment) -> bool {
+        let diverged = self.divergence.suspects(self.model.me());
+        let is_responsive = |peer: Slot| self.model.acknowledged(peer, now).is_some_and(|(_, responsive)| responsive);
+        let unconfirmed = self.snapshots.unconfirmed_peers(&self.model);
+        unconfirmed.difference(&diverged).any(|peer| is_responsive(*peer))
     }
 
     /// Checks a peer's boot report. The host must call this before it passes in any message from that process.

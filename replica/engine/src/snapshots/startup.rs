@@ -17,7 +17,8 @@ use super::schedule::Schedule;
 use super::{SnapshotOptions, Snapshots};
 use crate::fence::Fence;
 use crate::jobs::Job;
-use crate::log::{BaseKind, Bases};
+use crate::key;
+use crate::log::{BaseKind, Bases, reservation};
 use crate::output::OutputBuffer;
 use crate::parallel::join;
 use crate::snapshot_files::manifest::{self, Chunk, Manifest, Snapshot};
@@ -97,9 +98,14 @@ impl Snapshots {
         let bases =
             files.iter().filter(|file| manifest::is_base_manifest(file)).map(|file| (file, Condition::ManifestOnly));
         let complete = files.iter().filter(|file| manifest::is_manifest(file)).map(|file| (file, Condition::Complete));
+        let may_lack_checksum = has_earliest_layout(files);
         for (file, condition) in bases.chain(complete) {
-            match read_manifest(disk, file, condition, self.spec.genesis.service) {
+            match read_manifest(disk, file, condition, self.spec.genesis.service, may_lack_checksum) {
                 Ok(manifest) => {
+                    // This start adds the files by which the next one would require the checksum.
+                    if may_lack_checksum {
+                        with_context("write", file, disk.replace(file, &manifest.to_file()))?;
+                    }
                     let is_fenced = fence.is_some_and(|fence| manifest.block.height >= fence.block);
                     let condition = if is_fenced { condition.suspected() } else { condition };
                     self.catalog.add_found(Snapshot::new(manifest), condition);
@@ -312,7 +318,9 @@ impl Snapshots {
 /// Returns the intact manifests of a directory, with or without chunks, lowest first.
 pub(crate) fn read_all_manifests(disk: &impl Disk, service: ServiceId) -> Result<Vec<Manifest>, SnapshotError> {
     let mut manifests = BTreeMap::new();
-    for file in with_context("list", "the data directory", disk.list())? {
+    let files = with_context("list", "the data directory", disk.list())?;
+    let may_lack_checksum = has_earliest_layout(&files);
+    for file in files {
         let condition = if manifest::is_manifest(&file) {
             Condition::Complete
         } else if manifest::is_base_manifest(&file) {
@@ -320,7 +328,7 @@ pub(crate) fn read_all_manifests(disk: &impl Disk, service: ServiceId) -> Result
         } else {
             continue;
         };
-        match read_manifest(disk, &file, condition, service) {
+        match read_manifest(disk, &file, condition, service, may_lack_checksum) {
             Ok(manifest) => {
                 manifests.insert(manifest.block.height, manifest);
             }
@@ -331,12 +339,19 @@ pub(crate) fn read_all_manifests(disk: &impl Disk, service: ServiceId) -> Result
     Ok(manifests.into_values().collect())
 }
 
+/// Returns whether a directory is older than the checksums of manifests. The files named here came with those or later.
+fn has_earliest_layout(files: &[String]) -> bool {
+    let later_files = [inventory::FILE, agreed::FILE, reservation::FILE, key::FILE];
+    !files.iter().any(|file| later_files.contains(&file.as_str()))
+}
+
 /// Reads a manifest and checks that it belongs to `service` and matches its file name.
 fn read_manifest(
     disk: &impl Disk,
     file: &str,
     condition: Condition,
     service: ServiceId,
+    may_lack_checksum: bool,
 ) -> Result<Manifest, SnapshotError> {
     let invalid = |why: String| SnapshotError::Manifest { file: file.to_owned(), why };
     let len = with_context("read", file, disk.len(file))?;
@@ -353,6 +368,10 @@ fn read_manifest(
         }
         error => invalid(error.to_string()),
     })?;
+    // A truncation that has cut off just the checksum would hide any other damage.
+    if !may_lack_checksum && manifest.encode().len() as u64 == len {
+        return Err(invalid("its checksum is missing".to_owned()));
+    }
     if manifest.service != service {
         return Err(invalid(format!("it belongs to service {}", manifest.service)));
     }

@@ -177,8 +177,6 @@ fn damage_to_any_file_is_reported_and_repaired() {
     let count = std::env::var("CORRUPTIONS").map_or(DEFAULT_COUNT, |count| count.parse().expect("a number"));
     let mut random = StdRng::seed_from_u64(count.into());
     let wal = lockstep_wal::Options { segment_bytes: 4 << 20 };
-    // At startup, a manifest that lost exactly its digest looks like one in the original format without a digest. Only
-    // a scrub finds that damage.
     let mut group = Group::start_with(3, EngineOptions { wal, scrub_pause: 30_000_000, ..EngineOptions::default() });
     let mut written = BTreeMap::new();
     // The number of corruptions by kind of file.

@@ -154,7 +154,11 @@ impl World {
         let others_stall = self.plan.machine.is_some_and(|machine| machine.runs_code && machine.compile > 0);
         // Nor are voters that have lost data themselves.
         let others_lack_data = (0..self.hosts.len()).any(|other| other != replica && self.lacks_data(other));
-        let has_no_rival = others_stall || (self.plan.quorum_damage && others_lack_data);
+        // If all were fenced when they voted, the nominee cannot know that some have been repaired since.
+        self.hosts[replica].fenced_at = Some(self.now);
+        let is_recent = |fenced_at: Micros| self.now - fenced_at <= self.plan.consensus.election;
+        let all_voted_fenced = self.hosts.iter().all(|host| host.fenced_at.is_some_and(is_recent));
+        let has_no_rival = others_stall || (self.plan.quorum_damage && (others_lack_data || all_voted_fenced));
         require!(
             !was_fenced || !leads || has_no_rival || self.is_far_ahead(replica, progress.head),
             "a fenced replica leads only as a last resort",

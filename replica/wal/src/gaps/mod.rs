@@ -25,6 +25,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
+use crate::correction::correct_segment_header;
 use crate::disk::is_filler;
 use crate::error::{Fault, IoFailure, OpenError};
 use crate::format::{
@@ -69,7 +70,8 @@ type Link = (BatchSeq, Digest);
 
 /// Reads the log without modifying it.
 pub(crate) fn verify<D: Disk>(disk: &D, id: &WalId, replay: &mut dyn Replay) -> Result<Verified, OpenError> {
-    let (segments, spares) = find_segments(disk, id)?;
+    let (mut segments, mut spares) = find_segments(disk, id)?;
+    let corrected = take_empty_last_segment(disk, id, &mut segments, &mut spares)?;
     let Some((&first_segment, _)) = segments.first_key_value() else { return Ok((None, spares)) };
     let (&last_segment, active) = segments.last_key_value().expect("there is a first segment");
 
@@ -98,6 +100,9 @@ pub(crate) fn verify<D: Disk>(disk: &D, id: &WalId, replay: &mut dyn Replay) -> 
     }
 
     let (next, previous) = scan.check_end(active)?;
+    if corrected.is_some() {
+        scan.report(last_segment, 0, Loss::Nothing);
+    }
     if is_filler(active.trailer.block(0)) {
         // The start writes the empty seal again.
         scan.report(last_segment, 0, Loss::Nothing);
@@ -119,7 +124,7 @@ pub(crate) fn verify<D: Disk>(disk: &D, id: &WalId, replay: &mut dyn Replay) -> 
         _ => None,
     };
     let restored_headers = scan.headers.values().filter(|header| segments[&header.segment].header.is_none());
-    let damaged = restored_headers.map(Mismatch::header).collect();
+    let damaged = restored_headers.chain(&corrected).map(Mismatch::header).collect();
 
     let tail = Tail { cursor, header, before, recent: scan.recent };
     let log = VerifiedLog { tail, first_segment, segments: last_segment - first_segment + 1, damaged, missing };
@@ -146,6 +151,35 @@ fn find_segments<D: Disk>(disk: &D, id: &WalId) -> Result<(BTreeMap<u64, Segment
     let spares = segments.split_off(&(last_in_use + 1));
     let spare_sizes = spares.into_values().map(|spare| (spare.number, spare.len)).collect();
     Ok((segments, spare_sizes))
+}
+
+/// Moves the first of the `spares` to the `segments`, if it is really the last segment and a bit in its header has
+/// flipped. Returns the corrected header.
+///
+/// A crash can leave a last segment without batches. Its header is then the only proof that the log ends there.
+fn take_empty_last_segment<D: Disk>(
+    disk: &D,
+    id: &WalId,
+    segments: &mut BTreeMap<u64, Segment>,
+    spares: &mut BTreeMap<u64, u64>,
+) -> Result<Option<SegmentHeader>, OpenError> {
+    let Some(last) = segments.values().next_back() else { return Ok(None) };
+    let number = last.number + 1;
+    // Only a segment with a successor has a seal.
+    if last.trailer.seal.is_none() || !spares.get(&number).is_some_and(|len| valid_segment_bytes(*len)) {
+        return Ok(None);
+    }
+    let Some(header) = correct_segment_header(disk, id, number)? else { return Ok(None) };
+
+    let mut segment = read_segment(disk, id, number)?;
+    // Without a header, the trailer was looked for at the end of the file.
+    if header.segment_bytes != segment.len {
+        return Ok(None);
+    }
+    segment.header = Some(header);
+    spares.remove(&number);
+    segments.insert(number, segment);
+    Ok(Some(header))
 }
 
 /// A scan that continues past damage.
