@@ -44,13 +44,17 @@ pub async fn attach(service: &mut ServiceOptions, need: Need) -> Result<(), CliE
         None if need == Need::AdminKey || has_credentials(Path::new(SERVICES_DIR)) => find(service, need).await?,
         None => {}
     }
-    match service.credentials.as_deref().filter(|credentials| need == Need::AdminKey && !credentials.is_admin()) {
-        Some(credentials) if !has_council(service).await => Err(CliError::Usage(format!(
+
+    let Some(credentials) = &service.credentials else { return Ok(()) };
+    let lacks_admin_key = need == Need::AdminKey && !credentials.is_admin();
+    // Under a council, a client key may send the admin requests that have been approved.
+    if lacks_admin_key && !has_council(service).await {
+        return Err(CliError::Usage(format!(
             "this command needs the admin key, but the credentials hold the client key {}",
             credentials.key().public_key()
-        ))),
-        _ => Ok(()),
+        )));
     }
+    Ok(())
 }
 
 /// Returns true if the service confirms that a council governs it.
@@ -73,7 +77,8 @@ pub(super) fn load(directory: &Path) -> Result<Credentials, CliError> {
     // Unlike `Credentials::load`, these functions also read UTF-16, and their errors name the file.
     let genesis = trust::read(&directory.join(Credentials::GENESIS_FILE))?;
     let epochs = trust::read_epochs(directory, &genesis)?;
-    Ok(Credentials::new(genesis, keys::read_key(directory)?).with_epochs(epochs).storing_epochs_in(directory))
+    let key = keys::read_key(directory)?;
+    Ok(Credentials::new(genesis, key).with_epochs(epochs).storing_epochs_in(directory))
 }
 
 /// Returns the error for a command that must sign and has no key.
@@ -104,6 +109,7 @@ pub fn not_byzantine(what: &str) -> CliError {
     CliError::Usage(format!("{what} needs a service with faultModel Byzantine, but this one has the crash model"))
 }
 
+/// Loads the credentials that `lockstep dev` keeps for the service at the endpoints, if that is a Byzantine one.
 async fn find(service: &mut ServiceOptions, need: Need) -> Result<(), CliError> {
     let rows = query_until(service, |_| true).await?;
     let Some(id) = rows.iter().filter(|row| row.byzantine).find_map(|row| row.status()?.service) else { return Ok(()) };
@@ -126,7 +132,9 @@ async fn check_service(service: &ServiceOptions, own: ServiceId) -> Result<(), C
         return Err(mismatch(format!("not for {expected}")));
     }
     let rows = query_until(service, |found| found == own).await?;
-    let others: Option<Vec<ServiceId>> = rows.iter().map(|row| row.status()?.service.filter(|id| *id != own)).collect();
+    // The list is `None` if any endpoint has our service, names none, or does not answer.
+    let other_service = |row: &Row| row.status()?.service.filter(|id| *id != own);
+    let others: Option<Vec<ServiceId>> = rows.iter().map(other_service).collect();
     match others.as_deref() {
         Some([other, ..]) => Err(mismatch(format!("but the endpoints serve {other}"))),
         _ => Ok(()),
@@ -135,7 +143,8 @@ async fn check_service(service: &ServiceOptions, own: ServiceId) -> Result<(), C
 
 /// Queries the endpoints until one of them belongs to an accepted service.
 async fn query_until(service: &ServiceOptions, accepts: impl Fn(ServiceId) -> bool) -> Result<Vec<Row>, CliError> {
-    let ((addresses, mut rows), timeout) = (survey::resolve(service).await?, service.timeout.min(STATUS_TIMEOUT) / 3);
+    let (addresses, mut rows) = survey::resolve(service).await?;
+    let timeout = service.timeout.min(STATUS_TIMEOUT) / 3;
     let query = |address| survey::query(service.routes.clone(), address, timeout);
     let mut queries: JoinSet<_> = addresses.into_iter().map(query).collect();
     while let Some(queried) = queries.join_next().await {
@@ -151,7 +160,11 @@ async fn query_until(service: &ServiceOptions, accepts: impl Fn(ServiceId) -> bo
 
 /// Returns the admin token file of the service at the endpoints, if it is running from the current directory.
 pub async fn token_file(service: &ServiceOptions) -> Option<PathBuf> {
-    if Path::new(SERVICES_DIR).is_dir() { token_file_of(&survey_service(service).await.ok()?) } else { None }
+    if !Path::new(SERVICES_DIR).is_dir() {
+        return None;
+    }
+    let rows = survey_service(service).await.ok()?;
+    token_file_of(&rows)
 }
 
 /// The same for the service of these replicas.

@@ -45,7 +45,8 @@ pub enum Access {
 /// # Errors
 /// Fails if the service runs a user's code or has etcd's API, or no replica responds.
 pub async fn require_key_value(service: &ServiceOptions, command: &str, access: Access) -> Result<(), CliError> {
-    match name(service, access).await?.parse().map_err(CliError::failed)? {
+    let name = name(service, access).await?;
+    match name.parse().map_err(CliError::failed)? {
         MachineKind::Wasm => Err(CliError::Usage(format!(
             "`{command}` needs a key-value service, but this service runs a WebAssembly state machine; nothing was \
              sent; use `call` and `query`"
@@ -60,7 +61,8 @@ pub async fn require_key_value(service: &ServiceOptions, command: &str, access: 
 /// # Errors
 /// Fails if the service runs a built-in state machine, or no replica responds.
 pub async fn require_wasm(service: &ServiceOptions, command: &str, access: Access) -> Result<(), CliError> {
-    match name(service, access).await?.parse().map_err(CliError::failed)? {
+    let name = name(service, access).await?;
+    match name.parse().map_err(CliError::failed)? {
         MachineKind::Wasm => Ok(()),
         MachineKind::Etcd => Err(use_etcdctl(command, "a WebAssembly state machine")),
         other @ (MachineKind::KeyValue | MachineKind::KeyValueWithFaults) => Err(CliError::Usage(format!(
@@ -83,7 +85,9 @@ async fn name(service: &ServiceOptions, access: Access) -> Result<String, CliErr
         return Ok(credentials.genesis().machine.clone());
     }
     survey::check_service(service).await?;
+
     let mut errors = BTreeMap::new();
+    // The result is `None` if TLS keeps failing at every endpoint.
     let asked = async {
         let mut tls_failures = 0;
         while tls_failures < TLS_FAILURES_MIN {
@@ -96,17 +100,24 @@ async fn name(service: &ServiceOptions, access: Access) -> Result<String, CliErr
         }
         Ok::<_, CliError>(None)
     };
-    let answer = timeout(service.timeout, asked).await.ok().transpose()?;
-    if let Some(Some(name)) = answer {
-        return Ok(name);
+    let has_tls_failed = match timeout(service.timeout, asked).await {
+        Ok(Ok(Some(name))) => return Ok(name),
+        Ok(Ok(None)) => true,
+        Ok(Err(error)) => return Err(error),
+        Err(_timed_out) => false,
+    };
+
+    let mut endpoints: Vec<String> = errors.iter().map(|(address, error)| format!("{address} ({error})")).collect();
+    if endpoints.is_empty() {
+        endpoints = service.endpoints();
     }
-    let tried: Vec<String> = errors.iter().map(|(address, error)| format!("{address} ({error})")).collect();
-    let (waited, tried) = (service.timeout, if tried.is_empty() { service.endpoints() } else { tried }.join(", "));
-    if answer.is_some() {
+    let tried = endpoints.join(", ");
+    if has_tls_failed {
         return Err(CliError::Failed(format!(
             "cannot connect to {tried}; nothing was sent; check --tls (LOCKSTEP_TLS)"
         )));
     }
+    let waited = service.timeout;
     Err(CliError::from(match access {
         Access::Status | Access::Read => ClientError::Unanswered { waited, tried },
         Access::Write => ClientError::NeverSent { waited, tried },
@@ -120,15 +131,24 @@ async fn ask(
     errors: &mut BTreeMap<String, String>,
 ) -> Result<Round, CliError> {
     let (addresses, unresolved) = survey::resolve(service).await?;
-    errors.extend(unresolved.into_iter().filter_map(|row| Some((row.address, row.response.err()?))));
-    let (mut queries, mut has_tls_failed) = (JoinSet::new(), !addresses.is_empty());
+    for row in unresolved {
+        if let Err(error) = row.response {
+            errors.insert(row.address, error);
+        }
+    }
+
+    let mut queries = JoinSet::new();
+    let mut has_tls_failed_everywhere = !addresses.is_empty();
     for address in addresses {
         errors.entry(address.clone()).or_insert_with(|| "no answer yet".to_owned());
         queries.spawn(survey::query(service.routes.clone(), address, STATUS_TIMEOUT));
     }
+
     while let Some(queried) = queries.join_next().await {
         let (Row { address, response, byzantine, is_tls_failure, .. }, _) = queried.map_err(CliError::failed)?;
-        has_tls_failed &= is_tls_failure;
+        if !is_tls_failure {
+            has_tls_failed_everywhere = false;
+        }
         let error = match response {
             Ok(status) => match (status.service, service.service_id) {
                 (None, _) => "the replica is not bootstrapped".to_owned(),
@@ -140,5 +160,5 @@ async fn ask(
         };
         errors.insert(address, error);
     }
-    Ok(if has_tls_failed { Round::TlsFailedEverywhere } else { Round::Unanswered })
+    Ok(if has_tls_failed_everywhere { Round::TlsFailedEverywhere } else { Round::Unanswered })
 }

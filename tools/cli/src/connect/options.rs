@@ -138,7 +138,10 @@ impl ServiceOptions {
     /// # Errors
     /// Fails if an endpoint is not `host:port`.
     pub fn signed_admin(&self) -> Result<Option<SignedAdmin>, ClientError> {
-        if self.credentials.is_some() { Ok(self.client()?.signed_admin()) } else { Ok(None) }
+        if self.credentials.is_none() {
+            return Ok(None);
+        }
+        Ok(self.client()?.signed_admin())
     }
 
     /// Creates the client that changes the service.
@@ -175,10 +178,12 @@ impl ServiceOptions {
     /// Fails if an endpoint is not `host:port`, or the token is needed and missing.
     pub(crate) fn outbox(&self, token: Option<&TokenOptions>) -> Result<Outbox, CliError> {
         let outbox = self.client()?.machine().outbox();
-        match token.filter(|token| !token.is_unused && self.credentials.is_none()) {
-            Some(token) => Ok(outbox.with_admin_token(&token.token()?)),
-            None => Ok(outbox),
+        let Some(token) = token else { return Ok(outbox) };
+        let has_identity = token.is_unused || self.credentials.is_some();
+        if has_identity {
+            return Ok(outbox);
         }
+        Ok(outbox.with_admin_token(&token.token()?))
     }
 
     /// Creates an admin client for the replica at `address`.
@@ -210,8 +215,17 @@ pub struct TokenOptions {
 impl TokenOptions {
     /// Returns `true` if neither option has a value. An empty environment variable counts as unset.
     pub(crate) fn is_unset(&self) -> bool {
-        self.admin_token_file.as_ref().is_none_or(|file| file.as_os_str().is_empty())
-            && self.admin_token.as_ref().is_none_or(String::is_empty)
+        self.given_file().is_none() && self.given_value().is_none()
+    }
+
+    /// Returns the token's file, unless the option is missing or empty.
+    fn given_file(&self) -> Option<&PathBuf> {
+        self.admin_token_file.as_ref().filter(|file| !file.as_os_str().is_empty())
+    }
+
+    /// Returns the token's value, unless the option is missing or empty.
+    fn given_value(&self) -> Option<&String> {
+        self.admin_token.as_ref().filter(|token| !token.is_empty())
     }
 
     /// Returns the admin token. It is empty if the command connects with a certificate.
@@ -222,9 +236,8 @@ impl TokenOptions {
         if self.is_unused {
             return Ok(String::new());
         }
-        // An empty environment variable counts as unset.
-        let file = self.admin_token_file.as_ref().filter(|file| !file.as_os_str().is_empty());
-        let token = match (file, self.admin_token.as_ref().filter(|token| !token.is_empty())) {
+        let file = self.given_file();
+        let token = match (file, self.given_value()) {
             (Some(path), Some(_)) => {
                 return Err(CliError::Usage(format!(
                     "two admin tokens were given: the file {} (--admin-token-file or LOCKSTEP_ADMIN_TOKEN_FILE) and a \
@@ -260,7 +273,7 @@ impl TokenOptions {
 
 /// The options of a command that needs an admin in all of its subcommands.
 #[derive(Clone, Debug, Args)]
-#[command(mut_arg("admin_token_file", |it| it.global(true)), mut_arg("admin_token", |it| it.global(true)))]
+#[command(mut_arg("admin_token_file", |arg| arg.global(true)), mut_arg("admin_token", |arg| arg.global(true)))]
 pub struct AdminOptions {
     /// The options that locate the service.
     #[command(flatten)]
@@ -296,12 +309,16 @@ pub fn trusted(service: &ServiceOptions) -> Option<(Genesis, Epochs)> {
     }
     let directory = service.credentials_dir()?;
     let genesis = read(directory).ok()?;
-    read_epochs(directory, &genesis).ok().map(|epochs| (genesis, epochs))
+    let epochs = read_epochs(directory, &genesis).ok()?;
+    Some((genesis, epochs))
 }
 
 /// Returns the membership changes that the credentials hold for `genesis`.
 pub fn known_epochs(service: &ServiceOptions, genesis: &Genesis) -> Epochs {
-    trusted(service).filter(|(own, _)| own == genesis).map_or_else(|| Epochs::new(genesis), |(_, epochs)| epochs)
+    match trusted(service) {
+        Some((own, epochs)) if own == *genesis => epochs,
+        _ => Epochs::new(genesis),
+    }
 }
 
 #[cfg(test)]

@@ -43,7 +43,9 @@ impl PendingReceipt {
     /// # Errors
     /// Fails if the file cannot be written.
     pub fn save(self, client: &Client) -> Result<(), CliError> {
-        let Some((file, receipt)) = self.0.zip(client.take_receipt()) else { return Ok(()) };
+        let receipt = client.take_receipt();
+        let Some(file) = self.0 else { return Ok(()) };
+        let Some(receipt) = receipt else { return Ok(()) };
         let lost = |error| CliError::Failed(format!("the request was executed, but its receipt is lost: {error}"));
         file.write(&receipt.to_json()).map_err(lost)
     }

@@ -40,22 +40,29 @@ pub async fn survey(service: &ServiceOptions, timeout: Duration) -> Result<Vec<R
                 agreement::hold_to_model(&mut row, genesis.service, epochs.history().newest());
             }
             for member in &members {
-                reports.entry(member.clone()).or_default().extend(row.replica);
+                let reporters = reports.entry(member.clone()).or_default();
+                if let Some(reporter) = row.replica {
+                    reporters.insert(reporter);
+                }
             }
             rows.push(row);
             advertised.extend(members);
         }
+
         // Query the members that have not been found yet. Compare IDs, because a replica can have several addresses.
         let mut known: BTreeSet<ReplicaId> = rows.iter().filter_map(|row| row.replica).collect();
         if agreement::is_byzantine(&rows) {
             // A replica may have claimed the ID of another.
-            (advertised, known) = (agreement::addresses(&rows, &reports), BTreeSet::new());
+            advertised = agreement::addresses(&rows, &reports);
+            known.clear();
         }
         let queried: BTreeSet<&String> = rows.iter().map(|row| &row.address).collect();
         let is_new =
             |(replica, address): &(&ReplicaId, &String)| !known.contains(*replica) && !queried.contains(*address);
         addresses = advertised.iter().filter(is_new).map(|(_, address)| address.clone()).collect();
     }
+
+    // A replica that did not answer gets the ID that the others advertise for its address.
     for row in rows.iter_mut().filter(|row| row.replica.is_none()) {
         row.replica = advertised.iter().find(|(_, address)| **address == row.address).map(|(replica, _)| *replica);
     }
@@ -77,32 +84,49 @@ async fn certify_members(
     routes: &Routes,
     timeout: Duration,
 ) -> Result<(), CliError> {
+    // The credentials count only if a replica reports their genesis.
     let is_reported =
-        |genesis: &Genesis| rows.iter().filter_map(Row::status).any(|it| it.genesis.as_ref() == Some(genesis));
-    let known = trusted.filter(|(genesis, _)| is_reported(genesis)).map(|(_, epochs)| epochs);
-    let agreed = agreement::genesis(rows).filter(|genesis| genesis.fault_model == FaultModel::Byzantine);
-    let Some(mut epochs) = known.or_else(|| agreed.map(Epochs::new)) else { return Ok(()) };
-    let if_ahead = |row: &Row| {
-        row.status()?.membership.as_ref().filter(|it| it.configuration.epoch() > epochs.newest())?;
-        Some(AdminClient::connect_by(routes, &row.address, None).ok()?.with_timeout(timeout))
+        |genesis: &Genesis| rows.iter().filter_map(Row::status).any(|status| status.genesis.as_ref() == Some(genesis));
+    let mut epochs = match trusted {
+        Some((genesis, epochs)) if is_reported(&genesis) => epochs,
+        _ => match agreement::genesis(rows) {
+            Some(agreed) if agreed.fault_model == FaultModel::Byzantine => Epochs::new(agreed),
+            _ => return Ok(()),
+        },
     };
-    let ahead: Vec<AdminClient> = rows.iter().filter_map(if_ahead).collect();
+
+    // Ask the replicas that claim a later epoch for the changes that prove it.
+    let mut ahead = Vec::new();
+    for row in rows.iter() {
+        let Some(claimed) = row.status().and_then(|status| status.membership.as_ref()) else { continue };
+        if claimed.configuration.epoch() > epochs.newest()
+            && let Ok(client) = AdminClient::connect_by(routes, &row.address, None)
+        {
+            ahead.push(client.with_timeout(timeout));
+        }
+    }
     let forked = |error| CliError::Failed(format!("{error}; pass --credentials with a current epochs.json"));
     epochs.update(&ahead).await.map_err(forked)?;
-    rows.iter_mut().for_each(|row| agreement::hold_to_history(row, epochs.service(), epochs.history()));
+
+    for row in rows {
+        agreement::hold_to_history(row, epochs.service(), epochs.history());
+    }
     Ok(())
 }
 
 /// Returns a row for each member whose address now belongs to another replica, which means that its data was lost or
 /// moved.
 fn displaced(rows: &[Row], advertised: &BTreeMap<ReplicaId, String>) -> Vec<Row> {
-    let members = membership(rows).into_iter().flat_map(|newest| newest.configuration.members());
-    let missing = members.filter(|(_, replica)| rows.iter().all(|row| row.replica != Some(*replica)));
-    let displaced = missing.filter_map(|(_, replica)| {
-        let address = advertised.get(&replica)?.clone();
-        Some(Row::new(address, Some(replica), Err("another replica now has its address".to_owned())))
-    });
-    displaced.collect()
+    let Some(newest) = membership(rows) else { return Vec::new() };
+    let mut displaced = Vec::new();
+    for (_, replica) in newest.configuration.members() {
+        let has_row = rows.iter().any(|row| row.replica == Some(replica));
+        if !has_row && let Some(address) = advertised.get(&replica) {
+            let response = Err("another replica now has its address".to_owned());
+            displaced.push(Row::new(address.clone(), Some(replica), response));
+        }
+    }
+    displaced
 }
 
 /// Surveys a service for a command that acts on it.
@@ -116,7 +140,8 @@ pub async fn survey_service(service: &ServiceOptions) -> Result<Vec<Row>, CliErr
     check_service_id(&rows, service.service_id)?;
     let services: BTreeSet<ServiceId> = rows.iter().filter_map(|row| row.status()?.service).collect();
     if services.len() > 1 && !agreement::is_byzantine(&rows) {
-        keep_one_service(&mut rows, &resolve(service).await?.0)?;
+        let (endpoints, _) = resolve(service).await?;
+        keep_one_service(&mut rows, &endpoints)?;
     }
     Ok(rows)
 }
@@ -125,18 +150,22 @@ pub async fn survey_service(service: &ServiceOptions) -> Result<Vec<Row>, CliErr
 /// library does. A command could otherwise act on the leader of another service.
 fn keep_one_service(rows: &mut [Row], endpoints: &[String]) -> Result<(), CliError> {
     let mut votes: BTreeMap<ServiceId, usize> = BTreeMap::new();
-    for service in rows.iter().filter(|row| endpoints.contains(&row.address)).filter_map(|row| row.status()?.service) {
+    let endpoint_rows = rows.iter().filter(|row| endpoints.contains(&row.address));
+    for service in endpoint_rows.filter_map(|row| row.status()?.service) {
         *votes.entry(service).or_default() += 1;
     }
     let most = votes.values().copied().max();
     votes.retain(|_, count| Some(*count) == most);
-    let [ours] = Vec::from_iter(votes.into_keys())[..] else {
+    let winners: Vec<ServiceId> = votes.into_keys().collect();
+    let [ours] = winners[..] else {
         let message = "the endpoints belong to different services; list the replicas of only one (`lockstep status` \
                        shows each replica's service)";
         return Err(CliError::Usage(message.to_owned()));
     };
+
     for row in rows {
-        if let Some(other) = row.status().and_then(|status| status.service).filter(|service| *service != ours) {
+        let Some(other) = row.status().and_then(|status| status.service) else { continue };
+        if other != ours {
             *row = Row::new(row.address.clone(), None, Err(format!("it serves service {other}, not {ours}")));
         }
     }
@@ -160,8 +189,10 @@ pub async fn check_service(service: &ServiceOptions) -> Result<(), CliError> {
 /// Resolves the endpoints to addresses, and returns a failed row for each name that does not resolve. A name with a
 /// single address is kept as it is.
 pub async fn resolve(service: &ServiceOptions) -> Result<(Vec<String>, Vec<Row>), CliError> {
-    let (mut addresses, mut rows) = (Vec::new(), Vec::new());
+    let mut addresses = Vec::new();
+    let mut rows = Vec::new();
     for endpoint in service.endpoints() {
+        // Creating a client validates the endpoint, and opens no connection.
         service.admin(&endpoint, None).map_err(|error| CliError::Usage(error.to_string()))?;
         if service.routes.way(&endpoint) != Way::Direct {
             addresses.push(endpoint);
@@ -232,16 +263,22 @@ fn row_of(address: String, report: StatusReport) -> Row {
 pub async fn survey_all_sites(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
     let timeout = service.timeout.min(STATUS_TIMEOUT);
     let mut rows = survey(service, timeout).await?;
-    let relay = rows.iter().filter(|row| row.site.is_some()).max_by_key(|row| row.status().map(|it| it.is_ready()));
-    let relay = relay.and_then(|row| AdminClient::connect_by(&service.routes, &row.address, None).ok());
-    let (Some(relay), Some(members)) = (relay, membership(&rows).map(|it| it.configuration.clone())) else {
+
+    // The relay is a replica that belongs to a site, and if possible a ready one.
+    let in_a_site = rows.iter().filter(|row| row.site.is_some());
+    let Some(relay_row) = in_a_site.max_by_key(|row| row.status().map(|status| status.is_ready())) else {
         return Ok(rows);
     };
+    let Ok(relay) = AdminClient::connect_by(&service.routes, &relay_row.address, None) else { return Ok(rows) };
     let relay = relay.with_timeout(timeout);
+    let Some(newest) = membership(&rows) else { return Ok(rows) };
+    let members = newest.configuration.clone();
+
     for row in rows.iter_mut().filter(|row| row.response.is_err()) {
         let Some(slot) = row.replica.and_then(|replica| members.slot_of(replica)) else { continue };
         match relay.relay_status(slot).await {
             Ok(report) => *row = row_of(row.address.clone(), report),
+            // Without a route, the row's own error says nothing about the replica.
             Err(error) if service.routes.way(&row.address) == Way::Nowhere => row.response = Err(error_message(error)),
             Err(_) => {}
         }
@@ -265,7 +302,10 @@ fn dedup(rows: &mut Vec<Row>) {
         Err(_) => (true, None, None, row.address.clone()),
     });
     rows.sort_by_key(|row| row.response.is_err());
-    rows.dedup_by(|a, b| matches!((&a.response, &b.response), (Ok(a), Ok(b)) if a.replica == b.replica));
+    rows.dedup_by(|row, previous| match (&row.response, &previous.response) {
+        (Ok(status), Ok(previous_status)) => status.replica == previous_status.replica,
+        _ => false,
+    });
 }
 
 #[cfg(test)]
