@@ -95,13 +95,21 @@ pub async fn archive(
     if options.chain && !survey.is_byzantine() {
         return Err(BackupError::Settings("only a Byzantine service has a certified chain".to_owned()));
     }
-    let (genesis, head) = (survey.genesis.clone(), survey.committed_max().unwrap_or_default());
+    let genesis = survey.genesis.clone();
+    let head = survey.committed_max().unwrap_or_default();
+    // A store that is unavailable at the start is an error at once. Only later failures are retried.
     store.folder(genesis.service, format::BACKUPS).list().await?;
+
     let run = Run { store, service, genesis, options, observe, missing: OnceCell::new() };
     let keeper = options.chain.then(|| Keeper::new(&run));
     let archiver = Archiver { run: &run, keeper, is_continuing: false.into(), is_backing_up: false.into() };
+    // Without a keeper, this yields `None` at once, which disables its branch below.
+    let keep_chain = async {
+        let keeper = archiver.keeper.as_ref()?;
+        Some(keeper.keep(survey).await)
+    };
     let reached = tokio::select! {
-        Some(error) = async { Some(archiver.keeper.as_ref()?.keep(survey).await) } => return Err(error),
+        Some(error) = keep_chain => return Err(error),
         reached = archiver.archive_until(head, stop) => reached?,
     };
     Ok(Archived { service: run.genesis.service, reached, missing: run.missing.get().cloned() })
@@ -120,12 +128,13 @@ pub(crate) struct Run<'a, S> {
 impl<S> Run<'_, S> {
     /// Returns the number under which the replicas hold blocks for a folder. All archivers of a store share it.
     pub fn reader(&self, folder: &str) -> u64 {
-        let digest = Digest::of(self.store.folder(self.genesis.service, folder).locate("").as_bytes());
+        let location = self.store.folder(self.genesis.service, folder).locate("");
+        let digest = Digest::of(location.as_bytes());
         u64::from_le_bytes(std::array::from_fn(|index| digest.as_bytes()[index]))
     }
 
     /// Notes a loss for the result. The archiver carries on, because stopping would lose more.
-    pub fn lose(&self, what: String) {
+    pub fn note_loss(&self, what: String) {
         self.missing.get_or_init(|| what);
     }
 
@@ -178,11 +187,16 @@ impl Writer {
 
     /// Returns the last height in the store.
     fn written(&self) -> Height {
-        self.pending.first().map_or(self.position.block.height, |block| block.height().prev())
+        match self.pending.first() {
+            Some(first_pending) => first_pending.height().prev(),
+            None => self.position.block.height,
+        }
     }
 
+    /// Returns a writer that continues from the state of a backup.
     fn after(backup: &Backup) -> Self {
-        let (block, configuration) = (backup.manifest.block, backup.manifest.configuration.clone());
+        let block = backup.manifest.block;
+        let configuration = backup.manifest.configuration.clone();
         Writer::new(Position { service: backup.service(), block, configuration }, backup.time)
     }
 }
@@ -207,31 +221,35 @@ impl<S: Service> Archiver<'_, S> {
             () = stop => {}
         }
         let Some(mut writer) = writer else {
-            self.run.lose("the archiver was stopped before it archived anything".to_owned());
+            self.run.note_loss("the archiver was stopped before it archived anything".to_owned());
             return Ok(None);
         };
+
+        // Only the last round's survey can show that the archive is complete, so forget the goal of an earlier one.
         writer.goal = None;
         // The service may be stopping too. The blocks that were read earlier are written in any case.
         let round = timeout(STOP_TIMEOUT, self.round(&mut writer, Duration::ZERO)).await;
         self.flush(&mut writer, None).await?;
+
+        // Note what the archive may lack.
         let height = writer.written();
         // In the crash model, the blocks between the end of the log and the goal may be uncommitted.
         let is_at_end = round == Ok(Ok(Log::Continues)) && self.run.genesis.fault_model != FaultModel::Byzantine;
         match writer.goal {
-            None => self.run.lose(format!(
+            None => self.run.note_loss(format!(
                 "no quorum answered, so the archive may lack the writes since {}",
                 format::format_time(writer.until)
             )),
             Some(goal) if !is_at_end && height < goal => {
-                self.run.lose(format!("the archive ends at height {height}, but the service has reached {goal}"));
+                self.run.note_loss(format!("the archive ends at height {height}, but the service has reached {goal}"));
             }
             Some(_) => {}
         }
         if !BaseWatch::default().holds(self.run.store, self.run.genesis.service, height).await? {
-            self.run.lose(format!("no backup in the store leads to the archived height {height}"));
+            self.run.note_loss(format!("no backup in the store leads to the archived height {height}"));
         }
         if !self.chain_reaches(height).await {
-            self.run.lose(format!("the certified chain ends below the archived height {height}"));
+            self.run.note_loss(format!("the certified chain ends below the archived height {height}"));
         }
         Ok(Some((height, writer.until)))
     }
@@ -251,7 +269,8 @@ impl<S: Service> Archiver<'_, S> {
         let mut gap = None;
         loop {
             match self.archive_range(writer, gap).await {
-                Ok(height) => gap = height.or(gap),
+                Ok(Some(height)) => gap = Some(height),
+                Ok(None) => {}
                 Err(error) => {
                     if let Err(error) = self.run.pause_after(error).await {
                         return error;
@@ -271,16 +290,24 @@ impl<S: Service> Archiver<'_, S> {
         if let Some(resumed) = self.resume(gap).await? {
             return self.follow(writer.insert(resumed)).await;
         }
+
+        // The store has no position to continue from, so the range starts with a new backup.
         if self.is_continuing.get() {
-            self.run
-                .lose("the store lost the backup on which the archive rested, so the archive starts again".to_owned());
+            self.run.note_loss(
+                "the store lost the backup on which the archive rested, so the archive starts again".to_owned(),
+            );
         }
         self.is_backing_up.set(true);
         // The blocks are archived while the chunks are uploaded. A large backup takes longer than the log lasts.
-        let (opened, first) = oneshot::channel();
-        let mut opened = Some(opened);
+        let (writer_sender, writer_receiver) = oneshot::channel();
+        let mut writer_sender = Some(writer_sender);
         let back_up = async {
-            let on_open = |backup: &Backup| _ = opened.take().map(|opened| opened.send(Writer::after(backup)).is_ok());
+            // A backup opens a snapshot in each attempt. The archive continues from the first one.
+            let on_open = |backup: &Backup| {
+                if let Some(sender) = writer_sender.take() {
+                    _ = sender.send(Writer::after(backup));
+                }
+            };
             let name = Name::generate(ARCHIVER_PREFIX);
             let created =
                 create_observed(self.run.store, self.run.service, name, &Progress::default(), on_open).await?;
@@ -290,10 +317,12 @@ impl<S: Service> Archiver<'_, S> {
             Ok(())
         };
         let follow = async {
-            let first = first.await.map_err(|_| BackupError::Unavailable("no snapshot was opened".to_owned()))?;
+            let first =
+                writer_receiver.await.map_err(|_| BackupError::Unavailable("no snapshot was opened".to_owned()))?;
             self.follow(writer.insert(first)).await
         };
-        futures::future::try_join(back_up, follow).await.map(|((), height)| height)
+        let ((), gap) = futures::future::try_join(back_up, follow).await?;
+        Ok(gap)
     }
 
     /// Returns the position from which to continue, or `None` if a new backup is needed.
@@ -301,9 +330,12 @@ impl<S: Service> Archiver<'_, S> {
         let catalog = Catalog::read(self.run.store, self.run.genesis.service).await?.intact(self.run.store).await?;
         let ranges = catalog.ranges();
         // The log may still reach back to the end of the archive, although there are later backups.
-        let archived = ranges.iter().rposition(|range| !catalog.chain(range.first).is_empty());
-        self.is_continuing.update(|it| it || archived.is_some());
-        let start = archived.unwrap_or(ranges.len().saturating_sub(1));
+        let last_archived = ranges.iter().rposition(|range| !catalog.segments_from(range.first).is_empty());
+        if last_archived.is_some() {
+            self.is_continuing.set(true);
+        }
+        let start = last_archived.unwrap_or(ranges.len().saturating_sub(1));
+        // The log cannot continue a range that ends at or below the gap.
         for range in ranges[start..].iter().filter(|range| Some(range.last) > gap) {
             match self.end_of(&catalog, range).await {
                 Err(error @ BackupError::Damaged { .. }) => (self.run.observe)(ArchiveEvent::Retrying(&error)),
@@ -313,6 +345,7 @@ impl<S: Service> Archiver<'_, S> {
         Ok(None)
     }
 
+    /// Returns a writer that continues from the last state of `range`.
     async fn end_of(&self, catalog: &Catalog, range: &Range) -> Result<Writer, BackupError> {
         if let Some(backup) = catalog.backups.iter().find(|backup| backup.height() == range.last) {
             return Ok(Writer { until: range.until, ..Writer::after(backup) });
@@ -329,17 +362,19 @@ impl<S: Service> Archiver<'_, S> {
     async fn follow(&self, writer: &mut Writer) -> Result<Option<Height>, BackupError> {
         (self.run.observe)(ArchiveEvent::Started(writer.position.block.height));
         loop {
-            let written = match self.round(writer, self.run.options.interval).await {
+            let outcome = match self.round(writer, self.run.options.interval).await {
+                // The base has no record until its upload ends, so a check would take it for lost.
                 Ok(Log::Continues) if self.is_backing_up.get() => continue,
                 Ok(Log::Continues) => {
                     self.is_continuing.set(true);
                     let height = writer.written();
                     match writer.base.holds(self.run.store, self.run.genesis.service, height).await {
+                        Ok(true) => Ok(()),
                         Ok(false) => {
                             (self.run.observe)(ArchiveEvent::BaseLost(height));
                             return Ok(None);
                         }
-                        held => held.map(drop),
+                        Err(error) => Err(error),
                     }
                 }
                 Ok(Log::Compacted) => match self.flush(writer, None).await {
@@ -347,33 +382,42 @@ impl<S: Service> Archiver<'_, S> {
                     Err(error) => Err(error),
                 },
                 // The service may never return, so the blocks in memory must not wait for it.
-                Err(error) => self.flush(writer, None).await.and(Err::<(), _>(error)),
+                Err(round_error) => match self.flush(writer, None).await {
+                    Ok(()) => Err(round_error),
+                    Err(flush_error) => Err(flush_error),
+                },
             };
-            if let Err(error) = written {
+            if let Err(error) = outcome {
                 self.run.pause_after(error).await?;
             }
         }
+
         let height = writer.written();
         (self.run.observe)(ArchiveEvent::Gap(height));
         if self.is_continuing.get() {
-            self.run.lose(format!("the archive has a gap above height {height}"));
+            self.run.note_loss(format!("the archive has a gap above height {height}"));
         }
         Ok(Some(height))
     }
 
     /// Brings the archive up to date, and then keeps reading the log until `duration` has passed.
     async fn round(&self, writer: &mut Writer, duration: Duration) -> Result<Log, BackupError> {
-        let (began, asked, known) = (Instant::now(), format::now(), writer.position.block.height);
-        let survey = self.run.service.survey().await?.expect(&self.run.genesis)?;
+        let began = Instant::now();
+        let asked_at = format::now();
+        let height_before = writer.position.block.height;
+        let survey = self.run.service.survey().await?.require_genesis(&self.run.genesis)?;
         let mut tail = Tail::new(&survey).holding(self.run.reader(ARCHIVE), writer.written(), HOLD_TIME);
         let goal = survey.committed_max();
         writer.goal = goal;
         if self.catch_up(writer, &mut tail, goal.unwrap_or_default()).await? == Log::Compacted {
             return Ok(Log::Compacted);
         }
+
         // Heads below the archive's end prove nothing, because those replicas lag or have lost blocks.
-        let is_current = goal.is_some_and(|goal| (known..=writer.position.block.height).contains(&goal));
-        self.flush(writer, is_current.then(|| survey.limit(asked))).await?;
+        let is_current = goal.is_some_and(|goal| (height_before..=writer.position.block.height).contains(&goal));
+        let current_until = if is_current { Some(survey.clamp_time(asked_at)) } else { None };
+        self.flush(writer, current_until).await?;
+
         while began.elapsed() + POLL_INTERVAL < duration {
             sleep(POLL_INTERVAL).await;
             if self.catch_up(writer, &mut tail, Height::ZERO).await? == Log::Compacted {
@@ -395,9 +439,10 @@ impl<S: Service> Archiver<'_, S> {
                 Next::End => return Ok(Log::Continues),
                 Next::Gap => return Ok(Log::Compacted),
             };
-            writer.pending_bytes +=
-                blocks.iter().map(|(it, _)| block::HEADER_BYTES_MAX + it.body().len()).sum::<usize>();
-            writer.pending.extend(blocks.into_iter().map(|(block, _)| block));
+            for (block, _) in blocks {
+                writer.pending_bytes += block::HEADER_BYTES_MAX + block.body().len();
+                writer.pending.push(block);
+            }
             if !has_more && writer.position.block.height >= goal {
                 return Ok(Log::Continues);
             }
@@ -406,26 +451,38 @@ impl<S: Service> Archiver<'_, S> {
 
     /// Writes the pending blocks. `current` is a time before which no further block was committed.
     async fn flush(&self, writer: &mut Writer, current: Option<LogTime>) -> Result<(), BackupError> {
-        let (last, configuration) = (writer.position.block.height, writer.position.configuration.clone());
+        let last = writer.position.block.height;
+        let configuration = writer.position.configuration.clone();
         let not_before = LogTime::from_millis(writer.until.as_millis().saturating_add(1));
         let segment = Segment { not_before, configuration, blocks: writer.pending.clone() };
-        let until = segment.blocks.last().map(|block| segment.time_of(block)).max(current);
-        let Some(until) = until.filter(|until| *until > writer.until) else { return Ok(()) };
+        let last_block_time = segment.blocks.last().map(|block| segment.time_of(block));
+        let until = match last_block_time.max(current) {
+            Some(until) if until > writer.until => until,
+            // The segment would add neither blocks nor time.
+            _ => return Ok(()),
+        };
         let name = SegmentName { after: writer.written(), last, until };
+
         // The chain goes first, so that an audit can tell from the archive that the end of the chain is missing.
         self.chain_reaches(last).await;
         let folder = self.run.store.folder(self.run.genesis.service, ARCHIVE);
         folder.put(&name.to_string(), segment.encode()).await?;
-        if !segment.blocks.is_empty() {
-            Head { folder: ARCHIVE, height: last }
-                .replace(name.after, self.run.store, self.run.genesis.service)
-                .await?;
+        let is_idle = segment.blocks.is_empty();
+        if !is_idle {
+            let head = Head { folder: ARCHIVE, height: last };
+            head.replace(name.after, self.run.store, self.run.genesis.service).await?;
         }
-        (writer.pending, writer.pending_bytes, writer.until) = (Vec::new(), 0, until);
+        writer.pending = Vec::new();
+        writer.pending_bytes = 0;
+        writer.until = until;
         (self.run.observe)(ArchiveEvent::Archived(last, until));
-        let obsolete = std::mem::replace(&mut writer.idle, segment.blocks.is_empty().then_some(name));
+
+        let obsolete = writer.idle.take().map(|idle| idle.to_string());
+        if is_idle {
+            writer.idle = Some(name);
+        }
         // Archiving does not depend on the permission to delete, and a prune removes what is left.
-        if let Err(error) = folder.delete(obsolete.map(|name| name.to_string()).as_slice()).await {
+        if let Err(error) = folder.delete(obsolete.as_slice()).await {
             tracing::debug!(%error, "failed to delete an obsolete segment");
         }
         Ok(())

@@ -26,16 +26,19 @@ pub(crate) struct BaseWatch {
 impl BaseWatch {
     /// Returns whether the state at `height`, or a later one, can be restored.
     pub async fn holds(&mut self, store: &Store, service: ServiceId, height: Height) -> Result<bool, BackupError> {
-        let (records, marks) = (names(store, service, BACKUPS).await?, names(store, service, DAMAGED).await?);
+        let records = names(store, service, BACKUPS).await?;
+        let marks = names(store, service, DAMAGED).await?;
         let is_recent = self.checked.is_some_and(|checked| checked.elapsed() < FULL_CHECK_INTERVAL);
-        if !(is_recent && self.records.is_subset(&records) && marks.is_subset(&self.marks)) {
+        let can_skip_full_check = is_recent && self.records.is_subset(&records) && marks.is_subset(&self.marks);
+        if !can_skip_full_check {
             // The listings are not atomic, so a backup and a prune between them can look like a loss once.
             if !reaches(store, service, height).await? && !reaches(store, service, height).await? {
                 return Ok(false);
             }
             self.checked = Some(Instant::now());
         }
-        (self.records, self.marks) = (records, marks);
+        self.records = records;
+        self.marks = marks;
         Ok(true)
     }
 }
@@ -44,6 +47,7 @@ async fn names(store: &Store, service: ServiceId, kind: &str) -> Result<BTreeSet
     Ok(store.folder(service, kind).list().await?.into_iter().map(|entry| entry.name).collect())
 }
 
+/// Lists all objects, and returns whether the intact ones lead to `height` or beyond.
 async fn reaches(store: &Store, service: ServiceId, height: Height) -> Result<bool, BackupError> {
     let catalog = Catalog::read(store, service).await?.intact(store).await?;
     Ok(catalog.ranges().last().is_some_and(|range| range.last >= height))

@@ -1,4 +1,17 @@
 //! What a store holds of one service, and which states can be restored from it.
+//!
+//! A state can be restored if a backup lies at or below it, and segments cover every block in between:
+//!
+//! ```text
+//! backups    10        25                  70
+//! segments   11..=20   21..=40   51..=60   71..=90
+//!
+//! ranges     10..=40                       70..=90
+//! gaps                      41..=69
+//! ```
+//!
+//! The plan for height 30 loads the backup at 25, and executes the blocks 26 to 30 of the second segment. The third
+//! segment restores nothing, because no backup leads to it.
 
 use futures::{StreamExt, TryStreamExt, stream};
 use lockstep_types::{BlockRef, Digest, Height, LogTime, ServiceId};
@@ -95,12 +108,15 @@ impl Catalog {
     /// # Errors
     /// The store fails. A record that cannot be decoded is listed in [`Catalog::unreadable`].
     pub async fn read(store: &Store, service: ServiceId) -> Result<Self, BackupError> {
+        // A head is written after its object. In this order, a concurrent write cannot look like a lost object.
         let heads = Head::list(store, service).await?;
+
         let folder = &store.folder(service, BACKUPS);
         let names = folder.list().await?.into_iter().filter_map(|entry| entry.name.parse::<Name>().ok());
         let get = |name: Name| async move { folder.get(name.as_str()).await.map(|bytes| (name, bytes)) };
         let mut records = stream::iter(names).map(get).buffered(CONCURRENCY);
-        let (mut backups, mut unreadable) = (Vec::new(), Vec::new());
+        let mut backups = Vec::new();
+        let mut unreadable = Vec::new();
         while let Some((name, bytes)) = records.try_next().await? {
             // A prune may have removed the record since the listing.
             let Some(bytes) = bytes else { continue };
@@ -110,22 +126,17 @@ impl Catalog {
             }
         }
         backups.sort_by_key(|backup| (backup.height(), backup.time, backup.name.clone()));
+
         let segments = SegmentName::list(&store.folder(service, ARCHIVE)).await?;
         let marked = SegmentName::list(&store.folder(service, DAMAGED)).await?;
-        let found = backups.last().map(Backup::height);
-        let recorded = heads.iter().filter(|head| head.folder == BACKUPS).map(|head| head.height).max();
-        let lost_backup = recorded.filter(|_| recorded > found);
-        let newest = segments.iter().map(|it| it.last).chain(heads.iter().map(|it| it.height)).chain(found).max();
-        Ok(Catalog {
-            service,
-            backups,
-            unreadable,
-            segments,
-            marked,
-            heads,
-            lost_backup,
-            newest: newest.unwrap_or_default(),
-        })
+
+        let newest_backup = backups.last().map(Backup::height);
+        let newest_backup_head = heads.iter().filter(|head| head.folder == BACKUPS).map(|head| head.height).max();
+        let lost_backup = if newest_backup_head > newest_backup { newest_backup_head } else { None };
+        let segment_ends = segments.iter().map(|segment| segment.last);
+        let head_heights = heads.iter().map(|head| head.height);
+        let newest = segment_ends.chain(head_heights).chain(newest_backup).max().unwrap_or_default();
+        Ok(Catalog { service, backups, unreadable, segments, marked, heads, lost_backup, newest })
     }
 
     /// Leaves out the backups and the segments that are known to be damaged. It reads no contents.
@@ -158,13 +169,13 @@ impl Catalog {
         for service in services {
             catalogs.push(Catalog::read(store, service).await?);
         }
-        catalogs.retain(|it| it.newest > Height::ZERO || !it.unreadable.is_empty());
+        catalogs.retain(|catalog| catalog.newest > Height::ZERO || !catalog.unreadable.is_empty());
         Ok(catalogs)
     }
 
     /// Returns whether the service has a backup with this name, readable or not.
     pub fn has(&self, name: &Name) -> bool {
-        self.backups.iter().any(|it| it.name == *name) || self.unreadable.iter().any(|(it, _)| it == name)
+        self.backups.iter().any(|backup| backup.name == *name) || self.unreadable.iter().any(|(other, _)| other == name)
     }
 
     /// Returns the ranges that can be restored, oldest first. A backup that the archive does not reach or continue is
@@ -172,28 +183,31 @@ impl Catalog {
     pub fn ranges(&self) -> Vec<Range> {
         let mut ranges: Vec<Range> = Vec::new();
         for backup in &self.backups {
-            if let Some(range) = ranges.last_mut().filter(|range| backup.height() <= range.last) {
+            // A backup within the previous range adds no state, but it may show that the last one lasted longer.
+            if let Some(range) = ranges.last_mut()
+                && backup.height() <= range.last
+            {
                 range.until = range.until.max(backup.time);
                 continue;
             }
-            let chain = self.chain(backup.height());
-            let last = chain.last().map_or(backup.height(), |segment| segment.last);
-            let until = chain.iter().map(|segment| segment.until).fold(backup.time, LogTime::max);
+            let segments = self.segments_from(backup.height());
+            let last = segments.last().map_or(backup.height(), |segment| segment.last);
+            let until = segments.iter().map(|segment| segment.until).fold(backup.time, LogTime::max);
             ranges.push(Range { first: backup.height(), since: backup.time, last, until });
         }
         ranges
     }
 
     /// Returns the segments that continue from `height` without a gap, including those that add only time.
-    pub(crate) fn chain(&self, mut height: Height) -> Vec<SegmentName> {
-        let mut chain = Vec::new();
+    pub(crate) fn segments_from(&self, mut height: Height) -> Vec<SegmentName> {
+        let mut continuing = Vec::new();
         for segment in &self.segments {
             if (segment.after..=segment.last).contains(&height) {
                 height = segment.last;
-                chain.push(*segment);
+                continuing.push(*segment);
             }
         }
-        chain
+        continuing
     }
 
     /// Returns the last height that was archived, even if its segment is missing.
@@ -204,23 +218,35 @@ impl Catalog {
 
     /// Returns the time until which the archive is current. Only segments to which a backup leads count.
     pub fn archived_until(&self) -> Option<LogTime> {
-        self.ranges().iter().flat_map(|range| self.chain(range.first)).map(|segment| segment.until).max()
+        self.ranges().iter().flat_map(|range| self.segments_from(range.first)).map(|segment| segment.until).max()
     }
 
     /// Returns the heights that cannot be restored, from the start of the archive to its end or to a lost backup.
     pub fn gaps(&self) -> Vec<Gap> {
-        let named = self.segments.iter().chain(&self.marked).flat_map(|it| [it.after, it.last]);
-        let all = named.chain(self.archived_height()).chain(self.lost_backup);
-        let (Some(start), Some(end)) = (all.clone().min(), all.max()) else {
+        let segment_bounds = self.segments.iter().chain(&self.marked).flat_map(|segment| [segment.after, segment.last]);
+        let heights = segment_bounds.chain(self.archived_height()).chain(self.lost_backup);
+        let (Some(start), Some(end)) = (heights.clone().min(), heights.max()) else {
             return Vec::new();
         };
         let ranges = self.ranges();
         if ranges.is_empty() {
             return vec![Gap { first: start, last: end }];
         }
-        let ends = ranges.iter().skip(1).map(|next| next.first.prev()).chain([end]);
-        let between = ranges.iter().zip(ends).map(|(range, last)| Gap { first: range.last.next(), last });
-        between.filter(|gap| gap.first <= gap.last.min(end) && gap.last >= start).collect()
+
+        let mut gaps = Vec::new();
+        for (index, range) in ranges.iter().enumerate() {
+            let first = range.last.next();
+            let last = match ranges.get(index + 1) {
+                Some(next_range) => next_range.first.prev(),
+                None => end,
+            };
+            // The space between two backups is no gap if it lies before the archive's start or after its end.
+            let overlaps_archive = first <= end && last >= start;
+            if first <= last && overlaps_archive {
+                gaps.push(Gap { first, last });
+            }
+        }
+        gaps
     }
 
     /// Plans how to reach `point` from the backup `name`, or else from the newest backup at or before that point.
@@ -240,15 +266,20 @@ impl Catalog {
         let is_selected = |other: &Name| name.is_none_or(|name| name == other);
         let unreadable = self.unreadable.iter().find(|(other, _)| is_selected(other)).map(|(_, error)| error.clone());
         let forever = LogTime::from_millis(u64::MAX);
-        let limit = match point {
+        let (height_max, time_max) = match point {
             Point::Newest | Point::Backup => (Height::new(u64::MAX), forever),
             Point::Height(height) => (height, forever),
             Point::Time(time) => (Height::new(u64::MAX), time),
         };
+
+        // Choose the backup. If none fits, an unreadable record may be the reason, so its error takes precedence.
         let uncovered = || unreadable.clone().unwrap_or_else(|| self.uncovered(name, point));
-        let is_before = |backup: &&Backup| backup.height() <= limit.0 && backup.time <= limit.1;
-        let backup = self.backups.iter().filter(|it| is_selected(&it.name)).rfind(is_before).ok_or_else(uncovered)?;
+        let is_within_limit = |backup: &&Backup| backup.height() <= height_max && backup.time <= time_max;
+        let mut selected = self.backups.iter().filter(|backup| is_selected(&backup.name));
+        let backup = selected.rfind(is_within_limit).ok_or_else(uncovered)?;
         let range = self.ranges().into_iter().rfind(|range| range.first <= backup.height()).ok_or_else(uncovered)?;
+
+        // Find out whether the backup's range falls short of the point.
         let end = if name.is_some() { self.archived_height().unwrap_or_default() } else { self.newest };
         let missing = match (point, &unreadable) {
             (Point::Height(height), _) if height > range.last => Some(uncovered().to_string()),
@@ -264,19 +295,34 @@ impl Catalog {
             )),
             _ => None,
         };
-        let last = if point == Point::Backup { backup.height() } else { range.last.min(limit.0) };
-        let (mut segments, mut reached) = (self.chain(backup.height()), backup.height());
-        segments.retain(|segment| reached < last && std::mem::replace(&mut reached, segment.last) < segment.last);
-        let later = self.backups.iter().filter(|it| (backup.height().next()..=last).contains(&it.height()));
-        let checkpoints = later.map(|it| (it.manifest.block, it.manifest.digest)).collect();
-        let (backup, marked) = (backup.clone(), self.marked.clone());
-        Ok((Plan { backup, segments, limit: (last, limit.1), checkpoints, marked }, missing))
+
+        // Keep only the segments that add blocks on the way to the last height.
+        let last = if point == Point::Backup { backup.height() } else { range.last.min(height_max) };
+        let mut segments = Vec::new();
+        let mut reached = backup.height();
+        for segment in self.segments_from(backup.height()) {
+            if reached >= last {
+                break;
+            }
+            if segment.last > reached {
+                segments.push(segment);
+                reached = segment.last;
+            }
+        }
+
+        let is_passed = |later: &&Backup| (backup.height().next()..=last).contains(&later.height());
+        let passed_backups = self.backups.iter().filter(is_passed);
+        let checkpoints = passed_backups.map(|later| (later.manifest.block, later.manifest.digest)).collect();
+        let marked = self.marked.clone();
+        Ok((Plan { backup: backup.clone(), segments, limit: (last, time_max), checkpoints, marked }, missing))
     }
 
+    /// Returns the error for a point that the store does not cover. It lists the ranges around that point.
     fn uncovered(&self, name: Option<&Name>, point: Point) -> BackupError {
         /// The most ranges that the message lists.
         const SHOWN: usize = 3;
-        let (service, from) = (self.service, name.map(|name| format!(" from backup {name}")).unwrap_or_default());
+        let service = self.service;
+        let from = name.map(|name| format!(" from backup {name}")).unwrap_or_default();
         let (wanted, is_before): (String, &dyn Fn(&Range) -> bool) = match point {
             _ if self.backups.is_empty() => {
                 return BackupError::Selection(format!("service {service} has no usable backup to start from"));
@@ -288,9 +334,11 @@ impl Catalog {
             }
         };
         let ranges = self.ranges();
-        let nearest = ranges.iter().skip(ranges.partition_point(is_before).saturating_sub(SHOWN - 1)).take(SHOWN);
+        let first_later = ranges.partition_point(is_before);
+        let nearest = ranges.iter().skip(first_later.saturating_sub(SHOWN - 1)).take(SHOWN);
         let describe = |range: &Range| {
-            let (since, until) = (format_time(range.since), format_time(range.until));
+            let since = format_time(range.since);
+            let until = format_time(range.until);
             format!("heights {} to {} ({since} to {until})", range.first, range.last)
         };
         BackupError::Selection(format!(

@@ -37,11 +37,14 @@ impl Store {
     /// # Errors
     /// The store fails, or the object is corrupt.
     pub async fn choice(&self, source: ServiceId, target: ServiceId) -> Result<Option<Choice>, BackupError> {
-        let (folder, name) = (self.folder(source, RESTORES), target.to_string());
+        let folder = self.folder(source, RESTORES);
+        let name = target.to_string();
         let Some(bytes) = folder.get(&name).await? else { return Ok(None) };
         format::open(folder.locate(&name), bytes, |reader| {
-            let (height, text) = (reader.height("height")?, reader.raw(reader.remaining(), "loss")?);
-            Ok(Some(Choice { height, missing: (!text.is_empty()).then(|| String::from_utf8_lossy(&text).into()) }))
+            let height = reader.height("height")?;
+            let text = reader.raw(reader.remaining(), "loss")?;
+            let missing = if text.is_empty() { None } else { Some(String::from_utf8_lossy(&text).into()) };
+            Ok(Some(Choice { height, missing }))
         })
     }
 }

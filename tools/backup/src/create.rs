@@ -41,7 +41,8 @@ pub async fn create(
     name: Option<Name>,
     progress: &Progress,
 ) -> Result<Created, BackupError> {
-    create_observed(store, service, name.unwrap_or_else(|| Name::generate("backup-")), progress, |_| {}).await
+    let name = name.unwrap_or_else(|| Name::generate("backup-"));
+    create_observed(store, service, name, progress, |_| {}).await
 }
 
 /// Like [`create`], and calls `on_open` with each snapshot that it starts to upload.
@@ -53,7 +54,8 @@ pub(crate) async fn create_observed(
     mut on_open: impl FnMut(&Backup),
 ) -> Result<Created, BackupError> {
     let survey = service.survey().await?;
-    let (genesis, folder) = (survey.genesis.clone(), store.folder(survey.genesis.service, BACKUPS));
+    let genesis = survey.genesis.clone();
+    let folder = store.folder(genesis.service, BACKUPS);
     // Unlike a get, a listing also shows that the bucket exists, before the service does any work.
     if folder.list().await?.iter().any(|entry| entry.name == name.as_str())
         && let Some(record) = folder.get(name.as_str()).await?
@@ -65,19 +67,33 @@ pub(crate) async fn create_observed(
         }
         return Ok(Created { backup, uploaded_bytes: 0, existed: true, locked_until: None });
     }
+
     progress.report("waiting for a snapshot", 0, 0);
-    let requested = survey.limit(format::now());
+    let requested = survey.clamp_time(format::now());
     let height = snapshot::take(service, survey).await?;
-    let (uploaded, failures) = (Cell::new(0), BTreeMap::new());
-    let mut creation = Creation { store, progress, name, genesis, requested, height, uploaded, failures };
-    let mut fruitless = 0;
+
+    let mut creation = Creation {
+        store,
+        progress,
+        name,
+        genesis,
+        requested,
+        height,
+        uploaded: Cell::new(0),
+        failures: BTreeMap::new(),
+    };
+    let mut attempts_without_progress = 0;
     loop {
-        let before = creation.uploaded.get();
+        let uploaded_before = creation.uploaded.get();
         match creation.attempt(service, &mut on_open).await {
-            Err(BackupError::Unavailable(cause)) if fruitless + 1 < ATTEMPTS_MAX => {
+            Err(BackupError::Unavailable(cause)) if attempts_without_progress + 1 < ATTEMPTS_MAX => {
                 tracing::debug!(%cause, "failed to read the snapshot; retrying");
-                fruitless = if creation.uploaded.get() > before { 0 } else { fruitless + 1 };
-                tokio::time::sleep(RETRY_PAUSE * fruitless).await;
+                if creation.uploaded.get() > uploaded_before {
+                    attempts_without_progress = 0;
+                } else {
+                    attempts_without_progress += 1;
+                }
+                tokio::time::sleep(RETRY_PAUSE * attempts_without_progress).await;
             }
             result => return result,
         }
@@ -105,8 +121,9 @@ impl Creation<'_> {
         service: &impl Service,
         on_open: &mut impl FnMut(&Backup),
     ) -> Result<Created, BackupError> {
-        let survey = service.survey().await?.expect(&self.genesis)?;
+        let survey = service.survey().await?.require_genesis(&self.genesis)?;
         let (manifest, reader) = snapshot::open(&survey, snapshot::Wanted::Newest, self.height, &self.failures).await?;
+        // The attempt counts as failed in advance, because only a failure leads to another one that reads the count.
         *self.failures.entry(reader.address().to_owned()).or_default() += 1;
         let time = manifest.log_time.max(self.requested);
         let backup = Backup { name: self.name.clone(), time, genesis: self.genesis.clone(), manifest };

@@ -23,13 +23,16 @@ pub(crate) struct Head {
 
 impl Head {
     pub async fn list(store: &Store, service: ServiceId) -> Result<Vec<Self>, BackupError> {
-        Ok(store.folder(service, HEADS).list().await?.iter().filter_map(|entry| Self::parse(&entry.name)).collect())
+        let entries = store.folder(service, HEADS).list().await?;
+        Ok(entries.iter().filter_map(|entry| Self::parse(&entry.name)).collect())
     }
 
     fn parse(text: &str) -> Option<Self> {
         let (folder, height) = text.split_once('-')?;
         let folder = [BACKUPS, ARCHIVE].into_iter().find(|known| *known == folder)?;
-        Some(Head { folder, height: Height::new(height.parse().ok()?) }).filter(|head| head.to_string() == text)
+        let head = Head { folder, height: Height::new(height.parse().ok()?) };
+        // Requests derive the object's name from the head, so no other spelling of the height counts.
+        if head.to_string() == text { Some(head) } else { None }
     }
 
     pub async fn write(self, store: &Store, service: ServiceId) -> Result<(), BackupError> {
@@ -39,7 +42,8 @@ impl Head {
     /// Writes this head, and deletes the one at a `lower` height if the credentials allow that.
     pub async fn replace(self, lower: Height, store: &Store, service: ServiceId) -> Result<(), BackupError> {
         self.write(store, service).await?;
-        if let Err(error) = store.folder(service, HEADS).delete(&[Head { height: lower, ..self }.to_string()]).await {
+        let obsolete = Head { height: lower, ..self };
+        if let Err(error) = store.folder(service, HEADS).delete(&[obsolete.to_string()]).await {
             tracing::debug!(%error, "failed to delete an obsolete head");
         }
         Ok(())

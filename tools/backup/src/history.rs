@@ -59,6 +59,7 @@ impl History {
     }
 }
 
+/// Executes the blocks that the replicas retain, from the genesis or else from a snapshot that their logs continue.
 async fn replay_retained(
     survey: &Survey,
     until: LogTime,
@@ -66,10 +67,12 @@ async fn replay_retained(
     progress: &Progress,
     visit: Visitor<'_>,
 ) -> Result<Loaded, BackupError> {
-    let (mut tail, genesis) = (Tail::new(survey), &survey.genesis);
+    let genesis = &survey.genesis;
+    let mut tail = Tail::new(survey);
     let mut position =
         Position { service: genesis.service, block: BlockRef::GENESIS, configuration: genesis.configuration() };
-    let (mut next, mut snapshot) = (tail.next(&mut position).await?, None);
+    let mut next = tail.next(&mut position).await?;
+    let mut snapshot = None;
     // The log reaches back to the oldest snapshot, unless the disks are tight or the voters' oldest ones differ.
     for wanted in [Wanted::Oldest, Wanted::Newest] {
         if !matches!(next, Next::Gap) {
@@ -80,8 +83,10 @@ async fn replay_retained(
             opened => opened?,
         };
         position = Position { block: manifest.block, configuration: manifest.configuration.clone(), ..position };
-        (next, snapshot) = (tail.next(&mut position).await?, Some((manifest, reader)));
+        next = tail.next(&mut position).await?;
+        snapshot = Some((manifest, reader));
     }
+
     let mut loaded = match snapshot {
         Some((manifest, reader)) => read_snapshot(genesis, &manifest, reader, machine, progress).await?,
         None => Loaded {
@@ -92,8 +97,10 @@ async fn replay_retained(
     if visit(&loaded.state, loaded.time).is_break() {
         return Ok(loaded);
     }
+
+    let first = loaded.state.applied();
     // A busy service always has further blocks, so the replay ends with those that it had at the start.
-    let (first, last) = (loaded.state.applied(), survey.committed_max());
+    let last = survey.committed_max();
     loop {
         let (blocks, has_more) = match next {
             Next::Blocks(blocks, has_more) => (blocks, has_more),
@@ -111,7 +118,11 @@ async fn replay_retained(
             }
         }
         let applied = loaded.state.applied();
-        if last.map_or(!has_more, |last| applied >= last) {
+        let is_done = match last {
+            Some(last) => applied >= last,
+            None => !has_more,
+        };
+        if is_done {
             return Ok(loaded);
         }
         progress.report("executing blocks", applied.above(first), last.map_or(0, |last| last.above(first)));
@@ -127,14 +138,16 @@ async fn read_snapshot(
     progress: &Progress,
 ) -> Result<Loaded, BackupError> {
     let failed = |cause: String| BackupError::Unavailable(format!("failed to read the snapshot: {cause}"));
-    let (mut restoring, mut done) = (restoring(genesis, machine, manifest), 0);
+    let mut restoring = restoring(genesis, machine, manifest);
+    let mut done = 0;
     let mut chunks = pin!(reader.chunks(manifest.chunks.iter().map(|chunk| chunk.digest).collect()));
     while let Some((_, chunk)) = chunks.try_next().await.map_err(|error| failed(error.to_string()))? {
         restoring.chunk(chunk).map_err(|error| failed(error.to_string()))?;
         done += 1;
         progress.report("reading chunks", done, manifest.chunks.len() as u64);
     }
-    Ok(Loaded { state: restoring.finish().map_err(|error| failed(error.to_string()))?, time: manifest.log_time })
+    let state = restoring.finish().map_err(|error| failed(error.to_string()))?;
+    Ok(Loaded { state, time: manifest.log_time })
 }
 
 fn compacted(height: Height) -> BackupError {

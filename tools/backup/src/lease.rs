@@ -80,14 +80,17 @@ impl Stamp {
     }
 
     fn is_valid(self) -> bool {
-        self.0.elapsed().max(self.1.elapsed().unwrap_or_default()) < VALIDITY
+        let Stamp(monotonic, wall) = self;
+        let age = monotonic.elapsed().max(wall.elapsed().unwrap_or_default());
+        age < VALIDITY
     }
 }
 
 impl Lease {
     /// Puts a lease of this kind, [`BACKUP`] or [`PRUNE`].
     pub async fn take(store: &Store, service: ServiceId, kind: &str, contents: Bytes) -> Result<Self, BackupError> {
-        let (folder, name) = (store.folder(service, LEASES), format!("{kind}{:032x}", rand::random::<u128>()));
+        let folder = store.folder(service, LEASES);
+        let name = format!("{kind}{:032x}", rand::random::<u128>());
         let renewed = Arc::new(Mutex::new(Renewed { at: Stamp::now(), refusal: None }));
         folder.put(&name, contents.clone()).await?;
         let renewal = tokio::spawn(renew(folder.clone(), name.clone(), contents, Arc::clone(&renewed)));
@@ -97,7 +100,10 @@ impl Lease {
     /// Fails unless the lease has been valid ever since it was taken.
     pub fn check(&self) -> Result<(), BackupError> {
         let renewed = self.renewed.lock().unwrap_or_else(PoisonError::into_inner);
-        if renewed.at.is_valid() { Ok(()) } else { Err(renewed.refusal.clone().unwrap_or_else(|| self.lost())) }
+        if renewed.at.is_valid() {
+            return Ok(());
+        }
+        Err(renewed.refusal.clone().unwrap_or_else(|| self.lost()))
     }
 
     /// Returns the lock that the bucket has given to the lease. Later uploads get at least this one.
@@ -120,7 +126,9 @@ impl Lease {
         poll_fn(|cx| {
             self.check()?;
             let result = ready!(work.as_mut().poll(cx));
-            Poll::Ready(self.check().and(result))
+            // A result counts only if the lease is still valid when it arrives.
+            self.check()?;
+            Poll::Ready(result)
         })
         .await
     }
@@ -128,11 +136,17 @@ impl Lease {
     /// Lists the other leases.
     pub async fn others(&self) -> Result<Others, BackupError> {
         let listed = self.folder.list().await?;
-        let own = listed.iter().find(|entry| entry.name == self.name).ok_or_else(|| self.lost())?.modified;
+        let own_entry = listed.iter().find(|entry| entry.name == self.name).ok_or_else(|| self.lost())?;
+        // Ages are measured against this lease, so that both times come from the store's clock.
+        let own_time = own_entry.modified;
         let mut others = Others::default();
         for entry in listed.into_iter().filter(|entry| entry.name != self.name) {
-            let is_expired = own.duration_since(entry.modified).is_ok_and(|age| age > EXPIRY);
-            (if is_expired { &mut others.expired } else { &mut others.live }).push(entry.name);
+            let is_expired = own_time.duration_since(entry.modified).is_ok_and(|age| age > EXPIRY);
+            if is_expired {
+                others.expired.push(entry.name);
+            } else {
+                others.live.push(entry.name);
+            }
         }
         Ok(others)
     }
@@ -158,12 +172,15 @@ async fn renew(folder: Folder, name: String, contents: Bytes, renewed: Arc<Mutex
         let began = Stamp::now();
         let put = folder.put(&name, contents.clone()).await;
         let mut renewed = renewed.lock().unwrap_or_else(PoisonError::into_inner);
+        // A lease that has lapsed stays lost, because others may have ignored it meanwhile.
+        if !renewed.at.is_valid() {
+            return;
+        }
         match put {
-            _ if !renewed.at.is_valid() => return,
             Ok(()) => *renewed = Renewed { at: began, refusal: None },
             Err(error) => {
                 tracing::warn!(%error, "failed to renew a lease");
-                renewed.refusal = Some(error).filter(|error| !error.is_transient());
+                renewed.refusal = if error.is_transient() { None } else { Some(error) };
             }
         }
     }

@@ -49,7 +49,9 @@ impl Lineage {
                 for entry in store.folder(source, folder).list().await? {
                     let millis = entry.modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
                     let time = LogTime::from_millis(u64::try_from(millis).unwrap_or(u64::MAX));
-                    links.extend(ServiceId::parse(&entry.name).map(|target| Link { source, target, time }));
+                    if let Some(target) = ServiceId::parse(&entry.name) {
+                        links.push(Link { source, target, time });
+                    }
                 }
             }
         }
@@ -63,12 +65,19 @@ impl Lineage {
     /// That service ran at the same time as another of them.
     pub fn latest(&self, catalogs: &[Catalog], origin: Option<ServiceId>) -> Result<Option<ServiceId>, BackupError> {
         let has_all = |family: &BTreeSet<ServiceId>| catalogs.iter().all(|catalog| family.contains(&catalog.service));
-        let common = || self.0.iter().map(|link| self.family(link.source)).find(has_all);
-        let family = origin.map(|origin| self.family(origin)).or_else(common).unwrap_or_default();
-        let members = catalogs.iter().filter(|catalog| family.contains(&catalog.service));
+        let family = match origin {
+            Some(origin) => self.family(origin),
+            None => self.0.iter().map(|link| self.family(link.source)).find(has_all).unwrap_or_default(),
+        };
+        let mut members = catalogs.iter().filter(|catalog| family.contains(&catalog.service));
         let Some(latest) = members.clone().max_by_key(|catalog| end(catalog)) else { return Ok(None) };
+        // The caller has named this service itself, so it takes the place of no other.
+        if origin == Some(latest.service) {
+            return Ok(Some(latest.service));
+        }
+
         let overlaps = |other: &&Catalog| other.service != latest.service && end(other) > self.start(latest);
-        match members.clone().find(overlaps).filter(|_| origin != Some(latest.service)) {
+        match members.find(overlaps) {
             None => Ok(Some(latest.service)),
             Some(other) => Err(BackupError::Selection(format!(
                 "the services {} and {} ran at the same time, so neither replaces the other; pass --service with the \
@@ -83,9 +92,11 @@ impl Lineage {
         let family = self.family(source.service);
         let machine = |catalog: &Catalog| catalog.backups.first().map(|backup| backup.genesis.machine.clone());
         // A recovery from volumes and a restore with read-only credentials leave no record.
-        let may_continue = |other: &&Catalog| match family.contains(&other.service) {
-            true => end(other) > end(source),
-            false => machine(other) == machine(source) && other.backups.iter().all(|it| it.time > end(source)),
+        let may_continue = |other: &&Catalog| {
+            if family.contains(&other.service) {
+                return end(other) > end(source);
+            }
+            machine(other) == machine(source) && other.backups.iter().all(|backup| backup.time > end(source))
         };
         let others = catalogs.iter().filter(|other| other.service != target);
         if let Some(newer) = others.clone().filter(may_continue).max_by_key(|other| end(other)) {
@@ -94,6 +105,7 @@ impl Lineage {
                 newer.service
             ));
         }
+
         let is_stored = |id: ServiceId| others.clone().any(|other| other.service == id);
         let is_later = |link: &&Link| link.source == source.service && link.time >= end(source);
         let unstored = self.0.iter().filter(is_later).find(|link| link.target != target && !is_stored(link.target))?;
@@ -102,10 +114,14 @@ impl Lineage {
 
     /// Returns a service and all that descend from it.
     fn family(&self, origin: ServiceId) -> BTreeSet<ServiceId> {
-        let (mut family, mut open) = (BTreeSet::from([origin]), vec![origin]);
-        while let Some(source) = open.pop() {
-            let targets = self.0.iter().filter(|link| link.source == source).map(|link| link.target);
-            open.extend(targets.filter(|target| family.insert(*target)));
+        let mut family = BTreeSet::from([origin]);
+        let mut unvisited = vec![origin];
+        while let Some(source) = unvisited.pop() {
+            for link in self.0.iter().filter(|link| link.source == source) {
+                if family.insert(link.target) {
+                    unvisited.push(link.target);
+                }
+            }
         }
         family
     }
@@ -113,8 +129,9 @@ impl Lineage {
     /// Returns the time at which a service was restored. One that was not may have run at any time.
     fn start(&self, catalog: &Catalog) -> LogTime {
         let restored = self.0.iter().filter(|link| link.target == catalog.service).map(|link| link.time).min();
-        restored
-            .map_or(LogTime::from_millis(0), |time| catalog.backups.iter().map(|it| it.time).fold(time, LogTime::min))
+        let Some(restored) = restored else { return LogTime::from_millis(0) };
+        // A copy of the store has later times on its links, so an earlier backup corrects them.
+        catalog.backups.iter().map(|backup| backup.time).fold(restored, LogTime::min)
     }
 }
 

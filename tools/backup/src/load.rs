@@ -44,17 +44,20 @@ pub struct Loaded {
 /// The store fails, or an object is missing, corrupt or of a newer format. Corrupt chunks are marked in the store, so
 /// that the next backup does not reuse them.
 pub async fn load(store: &Store, plan: &Plan, progress: &Progress) -> Result<Loaded, BackupError> {
-    let (store, plan, progress) = (store.clone(), plan.clone(), progress.clone());
-    let loaded = on_large_stack(async move || {
+    let store = store.clone();
+    let plan = plan.clone();
+    let progress = progress.clone();
+    let loading = on_large_stack(async move || {
         let loader = Loader { store: &store, plan: &plan, progress: &progress, marks_damage: true };
-        loader.run(machine_of(&plan.backup.genesis)?, &mut |_, _| ControlFlow::Continue(())).await
+        let machine = machine_of(&plan.backup.genesis)?;
+        loader.run(machine, &mut |_, _| ControlFlow::Continue(())).await
     });
-    match loaded.await?? {
-        Loaded { state, .. } if state.import_state().is_running() => {
-            Err(BackupError::Selection(format!("the service was still being restored at height {}", state.applied())))
-        }
-        loaded => Ok(loaded),
+    let loaded = loading.await??;
+    if loaded.state.import_state().is_running() {
+        let height = loaded.state.applied();
+        return Err(BackupError::Selection(format!("the service was still being restored at height {height}")));
     }
+    Ok(loaded)
 }
 
 /// Runs work that executes blocks on a thread of its own. It blocks on the processor, and WebAssembly needs a large
@@ -65,7 +68,8 @@ pub async fn load(store: &Store, plan: &Plan, progress: &Progress) -> Result<Loa
 pub async fn on_large_stack<T: Send + 'static>(
     work: impl AsyncFnOnce() -> T + Send + 'static,
 ) -> Result<T, BackupError> {
-    let ((sender, result), runtime) = (oneshot::channel(), Handle::current());
+    let (sender, result) = oneshot::channel();
+    let runtime = Handle::current();
     let thread = std::thread::Builder::new().name("load".to_owned()).stack_size(STACK_BYTES);
     let started = thread.spawn(move || drop(sender.send(runtime.block_on(work()))));
     started.map_err(|error| BackupError::Execution(format!("failed to start a thread: {error}")))?;
@@ -96,6 +100,7 @@ pub(crate) fn restoring(genesis: &Genesis, machine: Arc<dyn StateMachine>, manif
     Restoring::with_machine(genesis, machine, ChunkSizes::default()).with_scratch(&scratch(), manifest.bytes())
 }
 
+/// Builds the state of the plan's backup from its chunks.
 async fn read_snapshot(loader: Loader<'_>, machine: Arc<dyn StateMachine>) -> Result<Executor, BackupError> {
     let Loader { store, plan: Plan { backup, .. }, progress, marks_damage } = loader;
     let invalid = |error: RestoreError| match error.newer_version() {
@@ -103,14 +108,18 @@ async fn read_snapshot(loader: Loader<'_>, machine: Arc<dyn StateMachine>) -> Re
         None => damaged(backup, error.to_string()),
     };
     let mut restoring = restoring(&backup.genesis, machine, &backup.manifest);
-    let (folder, listed) = (store.folder(backup.service(), CHUNKS), &backup.manifest.chunks);
+    let folder = store.folder(backup.service(), CHUNKS);
+    let listed = &backup.manifest.chunks;
     let get = |digest: Digest| {
         let folder = folder.clone();
         async move { folder.get(&digest.to_hex()).await.map(|bytes| (digest, bytes)) }
     };
     let digests: Vec<Digest> = listed.iter().map(|chunk| chunk.digest).collect();
     let mut chunks = stream::iter(digests).map(get).buffered(CONCURRENCY);
-    let (mut missing, mut corrupt, mut done) = (Vec::new(), Vec::new(), 0);
+
+    let mut missing = Vec::new();
+    let mut corrupt = Vec::new();
+    let mut done = 0;
     // The loop continues after a bad chunk, so that one backup can replace all of them.
     while let Some((digest, bytes)) = chunks.try_next().await? {
         match bytes {
@@ -122,27 +131,29 @@ async fn read_snapshot(loader: Loader<'_>, machine: Arc<dyn StateMachine>) -> Re
         done += 1;
         progress.report("reading chunks", done, listed.len() as u64);
     }
-    let Some(first) = corrupt.first().or(missing.first()) else { return restoring.finish().map_err(invalid) };
-    let remedy = match mark(store, backup, if marks_damage { &corrupt } else { &[] }).await {
+    let Some(first_bad) = corrupt.first().or(missing.first()) else { return restoring.finish().map_err(invalid) };
+
+    let to_mark: &[Digest] = if marks_damage { &corrupt } else { &[] };
+    let remedy = match mark(store, backup, to_mark).await {
         Ok(()) if !marks_damage => "run `lockstep backup verify`, so that the next backup replaces them".to_owned(),
         Ok(()) => "the next backup uploads them again if the service still has them".to_owned(),
         Err(error) => format!("delete the corrupt chunks, or later backups will reuse them ({error})"),
     };
-    let (missing, corrupt, total, first) = (missing.len(), corrupt.len(), listed.len(), folder.locate(&first.to_hex()));
-    Err(damaged(
-        backup,
-        format!("{missing} missing and {corrupt} corrupt of {total} chunks, such as {first}; {remedy}"),
-    ))
+    let counts = format!("{} missing and {} corrupt of {} chunks", missing.len(), corrupt.len(), listed.len());
+    let example = folder.locate(&first_bad.to_hex());
+    Err(damaged(backup, format!("{counts}, such as {example}; {remedy}")))
 }
 
 /// Takes a snapshot of the restored state, and compares its manifest with the one on which the replicas agreed.
 fn check(state: &Executor, backup: &Backup) -> Result<(), BackupError> {
     let chunks = state.freeze().chunks(ChunkSizes::default()).map(|bytes| Chunk::of(&bytes)).collect();
-    let restored = Manifest { digest: state.digest(), chunks, ..backup.manifest.clone() }.reference().manifest;
+    let manifest = Manifest { digest: state.digest(), chunks, ..backup.manifest.clone() };
+    let restored = manifest.reference().manifest;
     if restored == backup.digest() && state.applied() == backup.height() {
         return Ok(());
     }
-    let (restored, agreed) = (restored.to_hex(), backup.digest().to_hex());
+    let restored = restored.to_hex();
+    let agreed = backup.digest().to_hex();
     Err(damaged(backup, format!("the restored state has the digest {restored}, but the replicas agreed on {agreed}")))
 }
 
@@ -153,16 +164,22 @@ fn damaged(backup: &Backup, cause: String) -> BackupError {
 /// Executes the archived blocks up to the plan's limit, and returns the time of the last one.
 async fn replay(loader: Loader<'_>, state: &mut Executor, visit: Visitor<'_>) -> Result<LogTime, BackupError> {
     let Loader { store, plan, progress, .. } = loader;
-    let (service, first, (last, until)) = (plan.backup.service(), plan.backup.height(), plan.limit);
-    let (mut parent, mut time) = (plan.backup.manifest.block.hash, plan.backup.time);
+    let service = plan.backup.service();
+    let first = plan.backup.height();
+    let (last, until) = plan.limit;
+    let mut parent = plan.backup.manifest.block.hash;
+    let mut time = plan.backup.time;
     if visit(state, time).is_break() {
         return Ok(time);
     }
+
     let read = |name| async move { (name, read_segment(loader, name).await) };
     let mut segments = pin!(stream::iter(plan.segments.clone()).map(read).buffered(CONCURRENCY));
     while let Some((name, segment)) = segments.next().await {
         let segment = segment?;
-        for block in segment.blocks.iter().skip(state.applied().above(name.after) as usize) {
+        // A segment may begin below the backup, or overlap the one before it.
+        let already_applied = state.applied().above(name.after) as usize;
+        for block in segment.blocks.iter().skip(already_applied) {
             if block.height() > last || segment.time_of(block) > until {
                 return Ok(time);
             }
@@ -173,7 +190,8 @@ async fn replay(loader: Loader<'_>, state: &mut Executor, visit: Visitor<'_>) ->
             }
             execute(state, block)?;
             compare(plan, state, block)?;
-            (parent, time) = (block.hash(), time.max(segment.time_of(block)));
+            parent = block.hash();
+            time = time.max(segment.time_of(block));
             if visit(state, block.header().log_time).is_break() {
                 return Ok(time);
             }
@@ -190,10 +208,15 @@ async fn replay(loader: Loader<'_>, state: &mut Executor, visit: Visitor<'_>) ->
 /// Reads a segment, and updates its mark, so that listings and the archiver know whether it is corrupt.
 async fn read_segment(loader: Loader<'_>, name: SegmentName) -> Result<Segment, BackupError> {
     let Loader { store, plan, marks_damage, .. } = loader;
-    let (service, file) = (plan.backup.service(), name.to_string());
-    let (segment, marks) = (Segment::read(store, service, name).await, store.folder(service, DAMAGED));
+    let service = plan.backup.service();
+    let segment = Segment::read(store, service, name).await;
+    if !marks_damage {
+        return segment;
+    }
+
+    let file = name.to_string();
+    let marks = store.folder(service, DAMAGED);
     let marked = match &segment {
-        _ if !marks_damage => Ok(()),
         Err(BackupError::Damaged { .. }) => marks.put(&file, Bytes::new()).await,
         Ok(_) if plan.marked.contains(&name) => marks.delete(&[file]).await,
         _ => Ok(()),
@@ -206,8 +229,8 @@ async fn read_segment(loader: Loader<'_>, name: SegmentName) -> Result<Segment, 
 
 /// Compares the state after `block` with the backups of that height.
 fn compare(plan: &Plan, state: &Executor, block: &Block) -> Result<(), BackupError> {
-    let mut here = plan.checkpoints.iter().filter(|(last, _)| last.height == block.height());
-    if here.all(|(last, digest)| last.hash == block.hash() && *digest == state.digest()) {
+    let mut checkpoints = plan.checkpoints.iter().filter(|(last, _)| last.height == block.height());
+    if checkpoints.all(|(last, digest)| last.hash == block.hash() && *digest == state.digest()) {
         return Ok(());
     }
     Err(BackupError::Execution(format!(
@@ -248,7 +271,9 @@ struct WaitingMachine(WasmMachine);
 
 impl StateMachine for WaitingMachine {
     fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
-        code.map_or(Ok(()), |code| self.0.load(code))?;
+        if let Some(code) = code {
+            self.0.load(code)?;
+        }
         self.0.instantiate(code)
     }
 

@@ -17,6 +17,8 @@ impl Progress {
 
     /// Reports that `done` of `total` units of an activity are complete.
     pub fn report(&self, activity: &'static str, done: u64, total: u64) {
-        self.0.iter().for_each(|callback| callback(activity, done, total));
+        if let Some(callback) = &self.0 {
+            callback(activity, done, total);
+        }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use lockstep_types::{Digest, LogTime, ServiceId};
+use lockstep_types::{Digest, Height, LogTime, ServiceId};
 
 use crate::format::{self, ARCHIVE, BACKUPS, CHUNKS, DAMAGED, HEADS, LEASES};
 use crate::head::Head;
@@ -72,30 +72,44 @@ impl Retention {
     fn kept_since(&self, intact: &Catalog, now: LogTime) -> Option<LogTime> {
         let window = u64::try_from(self.keep_for?.as_millis()).unwrap_or(u64::MAX);
         let start = LogTime::from_millis(now.as_millis().saturating_sub(window));
-        let leads_in = |base: &&Backup| intact.chain(base.height()).iter().any(|segment| segment.until >= start);
-        Some(intact.backups.iter().rfind(|it| it.time <= start).filter(leads_in).map_or(start, |base| base.time))
+        let Some(base) = intact.backups.iter().rfind(|backup| backup.time <= start) else { return Some(start) };
+        let leads_into_window = intact.segments_from(base.height()).iter().any(|segment| segment.until >= start);
+        Some(if leads_into_window { base.time } else { start })
     }
 
     /// Returns the backups to remove, newest first. The newest backup and the newest intact one always stay.
     fn expired(&self, backups: &[Backup], intact: &Catalog, now: LogTime) -> Vec<Name> {
         let since = self.kept_since(intact, now);
-        let (mut counted, mut has_intact, mut has_successor) = (0, false, false);
-        let mut is_kept = |backup: &Backup| {
-            let (name, is_intact) = (backup.name.as_str(), intact.has(&backup.name));
-            let matches = name.starts_with(&self.name_prefix);
-            let is_exempt = !(matches || (has_successor && name.starts_with(ARCHIVER_PREFIX)));
-            let is_wanted = match (self.keep, since) {
-                (None, None) => true,
-                (keep, since) => keep.is_some_and(|it| counted < it) || since.is_some_and(|it| backup.time >= it),
-            };
-            let is_newest =
-                backups.last().is_some_and(|newest| newest.name == backup.name) || (is_intact && !has_intact);
-            counted += u64::from(matches && is_intact);
+        let has_no_rule = self.keep.is_none() && since.is_none();
+
+        // These three describe the backups that are newer than the one at hand. Only those that are intact and match
+        // the prefix count towards `keep`, and one of them that stays is a successor to the archiver's backups.
+        let mut counted = 0;
+        let mut has_intact = false;
+        let mut has_successor = false;
+        let mut expired = Vec::new();
+        for backup in backups.iter().rev() {
+            let name = backup.name.as_str();
+            let is_intact = intact.has(&backup.name);
+            let matches_prefix = name.starts_with(&self.name_prefix);
+            let is_removable = matches_prefix || (has_successor && name.starts_with(ARCHIVER_PREFIX));
+
+            let is_kept_by_count = self.keep.is_some_and(|keep| counted < keep);
+            let is_kept_by_age = since.is_some_and(|since| backup.time >= since);
+            let is_newest = backups.last().is_some_and(|newest| newest.name == backup.name);
+            let is_newest_intact = is_intact && !has_intact;
+            let is_kept = has_no_rule || is_kept_by_count || is_kept_by_age || is_newest || is_newest_intact;
+            if is_removable && !is_kept {
+                expired.push(backup.name.clone());
+            }
+
             has_intact |= is_intact;
-            has_successor |= matches && is_intact && (is_wanted || is_newest);
-            is_exempt || is_wanted || is_newest
-        };
-        backups.iter().rev().filter(|backup| !is_kept(backup)).map(|backup| backup.name.clone()).collect()
+            if matches_prefix && is_intact {
+                counted += 1;
+                has_successor |= is_kept;
+            }
+        }
+        expired
     }
 }
 
@@ -110,17 +124,22 @@ impl Removal {
         if let Some(unknown) = names.iter().find(|name| !catalog.has(name)) {
             return refuse(format!("service {} has no backup named {unknown}", catalog.service));
         }
+
         let mut left = intact.clone();
         left.backups.retain(|backup| !names.contains(&backup.name));
         let reach = |catalog: &Catalog| catalog.ranges().last().map(|range| range.last);
         let is_last = left.backups.is_empty() && !intact.backups.is_empty();
-        if !force && (is_last || reach(&left) < reach(intact).min(intact.archived_height())) {
+        // An end of the archive that is already out of reach is no reason to refuse.
+        let strands_archive = || reach(&left) < reach(intact).min(intact.archived_height());
+        if !force && (is_last || strands_archive()) {
             let what =
                 if is_last { "no intact backup would be left" } else { "no backup would lead to the archive's end" };
             return refuse(format!("{what}; create another backup first, or pass --force"));
         }
-        let all = catalog.backups.iter().rev().map(|it| &it.name).chain(catalog.unreadable.iter().map(|(it, _)| it));
-        Ok(all.filter(|name| names.contains(name)).cloned().collect())
+
+        let readable = catalog.backups.iter().rev().map(|backup| &backup.name);
+        let unreadable = catalog.unreadable.iter().map(|(name, _)| name);
+        Ok(readable.chain(unreadable).filter(|name| names.contains(name)).cloned().collect())
     }
 }
 
@@ -134,7 +153,8 @@ pub async fn prune(store: &Store, service: ServiceId, removal: &Removal) -> Resu
     // An empty file needs no block, so a volume that is full can still be pruned.
     let lease = Lease::take(store, service, lease::PRUNE, Bytes::new()).await?;
     let remove = async {
-        let (pruned, objects) = find_unused(store, service, removal, lease.others().await?, false).await?;
+        let others = lease.others().await?;
+        let (pruned, objects) = find_unused(store, service, removal, others, false).await?;
         for (kind, names) in objects {
             let folder = store.folder(service, kind);
             folder.delete(&names).await?;
@@ -154,19 +174,22 @@ pub async fn prune(store: &Store, service: ServiceId, removal: &Removal) -> Resu
 pub async fn preview(store: &Store, service: ServiceId, removal: &Removal) -> Result<Pruned, BackupError> {
     require_service(store, service).await?;
     let live = store.folder(service, LEASES).list().await?.into_iter().map(|entry| entry.name).collect();
-    Ok(find_unused(store, service, removal, Others { live, expired: Vec::new() }, true).await?.0)
+    let others = Others { live, expired: Vec::new() };
+    let (pruned, _) = find_unused(store, service, removal, others, true).await?;
+    Ok(pruned)
 }
 
 async fn require_service(store: &Store, service: ServiceId) -> Result<(), BackupError> {
-    match store.services().await?.contains(&service) {
-        true => Ok(()),
-        false => Err(BackupError::Selection(format!("{} has no backup of service {service}", store.url()))),
+    if !store.services().await?.contains(&service) {
+        return Err(BackupError::Selection(format!("{} has no backup of service {service}", store.url())));
     }
+    Ok(())
 }
 
 /// The objects to delete from each folder, in the order of their deletion.
 type Unused = [(&'static str, Vec<String>); 6];
 
+/// Decides what a prune removes. It deletes nothing, but marks the corrupt chunks that it finds unless `is_dry_run`.
 async fn find_unused(
     store: &Store,
     service: ServiceId,
@@ -174,28 +197,43 @@ async fn find_unused(
     others: Others,
     is_dry_run: bool,
 ) -> Result<(Pruned, Unused), BackupError> {
+    // A backup writes its record before it deletes its lease. In this order, the prune sees at least one of the two.
     let running = running_backups(store, service, &others.live).await?;
     let mut catalog = Catalog::read(store, service).await?;
     let inventory = Inventory::read(store, service).await?;
+
     let backups = removal.select(&catalog, &catalog.clone().without_damage(&inventory))?;
+    // An unreadable record that stays could name any chunk.
     if let Some((_, error)) = catalog.unreadable.iter().find(|(name, _)| !backups.contains(name)) {
         return Err(BackupError::NotPruned(Box::new(error.clone())));
     }
+    // From here on, the catalog has only the backups that stay.
     let removed: Vec<Backup> = catalog.backups.extract_if(.., |backup| backups.contains(&backup.name)).collect();
     let is_forced = matches!(removal, Removal::Named { force: true, .. });
-    if let Some(successor) = catalog.backups.iter().rfind(|backup| !is_forced && inventory.has_all(backup)) {
+    if !is_forced && let Some(successor) = catalog.backups.iter().rfind(|backup| inventory.has_all(backup)) {
         check_successor(store, successor, &removed, is_dry_run).await?;
     }
 
     let needed = || catalog.backups.iter().chain(&running);
-    let used: BTreeSet<Digest> = needed().flat_map(|it| &it.manifest.chunks).map(|chunk| chunk.digest).collect();
-    let unused = |digest: &Digest| (!used.contains(digest)).then(|| digest.to_hex());
-    let chunks: Vec<String> = inventory.sizes.keys().filter_map(unused).collect();
-    // An archive without any backup is kept, unless the user forced the removal of the last one.
+    let used: BTreeSet<Digest> =
+        needed().flat_map(|backup| &backup.manifest.chunks).map(|chunk| chunk.digest).collect();
+    let is_unused = |digest: &&Digest| !used.contains(*digest);
+    let chunks: Vec<String> = inventory.sizes.keys().filter(is_unused).map(|digest| digest.to_hex()).collect();
+
     let oldest = needed().map(Backup::height).min();
-    let obsolete = |it: &SegmentName| oldest.map_or(is_forced, |oldest| it.last < oldest).then(|| it.to_string());
-    let segments: Vec<String> = catalog.segments.iter().filter_map(obsolete).collect();
-    let marks = inventory.damaged.iter().filter_map(unused).chain(catalog.marked.iter().filter_map(obsolete)).collect();
+    let is_below_backups = |height: Height| match oldest {
+        Some(oldest) => height < oldest,
+        // An archive without any backup is kept, unless the user forced the removal of the last one.
+        None => is_forced,
+    };
+    let is_obsolete_segment = |segment: &&SegmentName| is_below_backups(segment.last);
+    let segments: Vec<String> =
+        catalog.segments.iter().filter(is_obsolete_segment).map(SegmentName::to_string).collect();
+
+    let chunk_marks = inventory.damaged.iter().filter(is_unused).map(|digest| digest.to_hex());
+    let segment_marks = catalog.marked.iter().filter(is_obsolete_segment).map(SegmentName::to_string);
+    let marks = chunk_marks.chain(segment_marks).collect();
+
     // A backup that the user deletes must not look lost. An unreadable one may have had any height.
     let is_deleted = |head: &Head| {
         let is_at_head = |backup: &Backup| backup.height() == head.height;
@@ -204,24 +242,21 @@ async fn find_unused(
     };
     let highest = catalog.heads.iter().filter(|head| head.folder == ARCHIVE).map(|head| head.height).max();
     let is_superseded = |head: &Head| head.folder == ARCHIVE && Some(head.height) < highest;
-    let is_obsolete = |head: &&Head| {
-        is_deleted(head) || is_superseded(head) || oldest.map_or(is_forced, |oldest| head.height < oldest)
-    };
-    let heads = catalog.heads.iter().filter(is_obsolete).map(Head::to_string).collect();
-    let (records, ranges) =
-        (backups.iter().map(Name::to_string).collect(), catalog.without_damage(&inventory).ranges());
+    let is_obsolete_head = |head: &&Head| is_deleted(head) || is_superseded(head) || is_below_backups(head.height);
+    let heads = catalog.heads.iter().filter(is_obsolete_head).map(Head::to_string).collect();
+
+    let records = backups.iter().map(Name::to_string).collect();
+    let ranges = catalog.without_damage(&inventory).ranges();
     let pruned = Pruned { chunks: chunks.len(), segments: segments.len(), backups, ranges, versions_kept: false };
-    Ok((
-        pruned,
-        [
-            (HEADS, heads),
-            (BACKUPS, records),
-            (ARCHIVE, segments),
-            (CHUNKS, chunks),
-            (DAMAGED, marks),
-            (LEASES, others.expired),
-        ],
-    ))
+    let unused = [
+        (HEADS, heads),
+        (BACKUPS, records),
+        (ARCHIVE, segments),
+        (CHUNKS, chunks),
+        (DAMAGED, marks),
+        (LEASES, others.expired),
+    ];
+    Ok((pruned, unused))
 }
 
 /// Fails if the newest backup that stays has a corrupt chunk which one of the `removed` backups does not need. Only
@@ -233,27 +268,37 @@ async fn check_successor(
     is_dry_run: bool,
 ) -> Result<(), BackupError> {
     let digests = |backup: &Backup| backup.manifest.chunks.iter().map(|chunk| chunk.digest).collect::<BTreeSet<_>>();
+    // A corrupt chunk that all removed backups share damages them too, so keeping them would not help.
     let Some(shared) = removed.iter().map(digests).reduce(|all, next| &all & &next) else { return Ok(()) };
+    let to_check = &digests(successor) - &shared;
+
     let folder = &store.folder(successor.service(), CHUNKS);
-    // A chunk that has gone since the listing was removed by another prune, which keeps a newer backup.
-    let check = |digest: Digest| async move {
+    let name_if_corrupt = |digest: Digest| async move {
         let bytes = folder.get(&digest.to_hex()).await?;
-        Ok::<_, BackupError>(bytes.filter(|bytes| Digest::of(bytes) != digest).map(|_| digest.to_hex()))
+        // A chunk that has gone since the listing was removed by another prune, which keeps a newer backup.
+        let is_corrupt = bytes.is_some_and(|bytes| Digest::of(&bytes) != digest);
+        Ok::<_, BackupError>(is_corrupt.then(|| digest.to_hex()))
     };
-    let checks = stream::iter(&digests(successor) - &shared).map(check).buffered(CONCURRENCY);
+    let checks = stream::iter(to_check).map(name_if_corrupt).buffered(CONCURRENCY);
     let corrupt: Vec<String> = checks.try_collect::<Vec<_>>().await?.into_iter().flatten().collect();
     let Some(first) = corrupt.first() else { return Ok(()) };
-    for name in corrupt.iter().filter(|_| !is_dry_run) {
-        store.folder(successor.service(), DAMAGED).put(name, Bytes::new()).await?;
+
+    if !is_dry_run {
+        for name in &corrupt {
+            store.folder(successor.service(), DAMAGED).put(name, Bytes::new()).await?;
+        }
     }
-    let (object, cause) = (format!("backup {}", successor.name), format!("{} is corrupt", folder.locate(first)));
+    let object = format!("backup {}", successor.name);
+    let cause = format!("{} is corrupt", folder.locate(first));
     Err(BackupError::NotPruned(Box::new(BackupError::Damaged { object, cause })))
 }
 
 /// Reads the records in the leases of running backups. One whose lease is gone has failed or written its record.
 async fn running_backups(store: &Store, service: ServiceId, leases: &[String]) -> Result<Vec<Backup>, BackupError> {
-    let (folder, mut running) = (store.folder(service, LEASES), Vec::new());
-    for name in leases.iter().filter(|name| name.starts_with(lease::BACKUP)).filter_map(|it| it.parse::<Name>().ok()) {
+    let folder = store.folder(service, LEASES);
+    let mut running = Vec::new();
+    for name in leases.iter().filter(|name| name.starts_with(lease::BACKUP)) {
+        let Ok(name) = name.parse::<Name>() else { continue };
         let Some(record) = folder.get(name.as_str()).await? else { continue };
         let backup = Backup::decode(service, name.clone(), folder.locate(name.as_str()), record);
         running.push(backup.map_err(|error| BackupError::NotPruned(Box::new(error)))?);

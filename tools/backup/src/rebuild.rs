@@ -32,11 +32,17 @@ pub async fn rebuild(
 ) -> Result<Rebuilt, BackupError> {
     let mut damage: Vec<BackupError> = Vec::new();
     loop {
-        let (plan, missing) = catalog.nearest(name, point).map_err(|error| damage.first().cloned().unwrap_or(error))?;
-        let missing = missing.map(|cause| damage.last().map(|error| format!("{error}; {cause}")).unwrap_or(cause));
-        if let Some(cause) = missing.clone().filter(|_| !allow_incomplete) {
+        // If damage has left nothing to plan with, the first damage is the cause to report.
+        let (plan, shortfall) =
+            catalog.nearest(name, point).map_err(|error| damage.first().cloned().unwrap_or(error))?;
+        let missing = match (shortfall, damage.last()) {
+            (Some(cause), Some(error)) => Some(format!("{error}; {cause}")),
+            (shortfall, _) => shortfall,
+        };
+        if !allow_incomplete && let Some(cause) = missing {
             return Err(BackupError::Incomplete { cause, reachable: plan.limit.0 });
         }
+
         let error = match load(store, &plan, progress).await {
             Ok(loaded) => {
                 let damaged = damage.iter().map(ToString::to_string).collect();
@@ -44,6 +50,8 @@ pub async fn rebuild(
             }
             Err(error) => error,
         };
+
+        // Leave out the segment that the error names. Any other damage lies in the backup.
         let BackupError::Damaged { object, .. } = &error else { return Err(error) };
         match plan.segments.iter().find(|segment| object.ends_with(&format!("/{segment}"))) {
             Some(damaged) => catalog.segments.retain(|segment| segment != damaged),

@@ -196,6 +196,7 @@ pub async fn restore(
         return Err(RestoreError::Incomplete);
     }
     check_resources(state, target).await?;
+
     // A machine of the base level has no watches, so it can also be restored into an older release.
     let skips = numbering == Numbering::Skip && state.machine().initial_level() > FeatureLevel::BASE;
     let export = match numbering {
@@ -203,6 +204,7 @@ pub async fn restore(
         _ if skips => Export::renumbered(state),
         _ => Export::new(state),
     };
+
     let timeout = target.options.timeout;
     let parts = export.part_count();
     let mut importer = Importer { admin: target.connect()?, parts, service: target.options.service_id };
@@ -222,9 +224,11 @@ pub async fn restore(
     let mut remaining = export.parts();
     let mut batch = Vec::new();
     while done < parts {
+        // The batch keeps the parts that the service has not accepted, and is filled up with the next ones.
         let is_missing = |step: &ImportStep| matches!(step, ImportStep::Part { index, .. } if *index >= done);
         batch.retain(is_missing);
-        batch.extend(remaining.by_ref().filter(is_missing).take(STEPS_PER_CALL_MAX - batch.len()));
+        let room = STEPS_PER_CALL_MAX - batch.len();
+        batch.extend(remaining.by_ref().filter(is_missing).take(room));
         done = importer.commit(&batch, timeout).await?;
         progress(done, parts);
     }
@@ -244,9 +248,11 @@ pub async fn restore(
 async fn check_resources(state: &Executor, target: &Target) -> Result<(), RestoreError> {
     let stats = state.stats();
     let has_code = state.machine_status().deployment.active.is_some();
+    // A state that fits even with a capacity of 0 fits any volume, so the replicas need not be asked.
     if !has_code && check_space(&stats, 0).is_ok() {
         return Ok(());
     }
+
     let usages = target.usages().await?;
     let least = |field: fn(&Usage) -> Option<u64>| {
         let mut limits: Vec<u64> = usages.iter().filter_map(field).collect();
@@ -274,7 +280,8 @@ async fn check_resources(state: &Executor, target: &Target) -> Result<(), Restor
 fn check_space(stats: &Stats, capacity_bytes: u64) -> Result<(), RestoreError> {
     let bytes = stats.snapshot_bytes - stats.reply_bytes;
     let quota_bytes = capacity_bytes.max(stats.state_bytes);
-    if bytes > quota_bytes.saturating_add(quota_bytes / 4 + TABLE_BYTES_MIN) {
+    let room_bytes = quota_bytes.saturating_add(quota_bytes / 4 + TABLE_BYTES_MIN);
+    if bytes > room_bytes {
         return Err(RestoreError::TooLittleSpace { bytes, capacity_bytes });
     }
     Ok(())
@@ -316,13 +323,17 @@ impl Importer {
 
     /// Returns the progress that the replies show, or `None` if the service accepted no step.
     fn parts_done(&self, replies: Vec<ImportReply>) -> Result<Option<u64>, ImportRefusal> {
-        replies.into_iter().try_fold(None, |done, reply| match reply {
-            ImportReply::Accepted { parts_done } => Ok(done.max(Some(parts_done))),
-            ImportReply::Finished => Ok(Some(self.parts)),
-            // A change of the leader can lose or reorder steps.
-            ImportReply::Refused(ImportRefusal::Gap { .. }) => Ok(done),
-            ImportReply::Refused(refusal) => Err(refusal),
-        })
+        let mut done = None;
+        for reply in replies {
+            match reply {
+                ImportReply::Accepted { parts_done } => done = done.max(Some(parts_done)),
+                ImportReply::Finished => done = Some(self.parts),
+                // A change of the leader can lose or reorder steps.
+                ImportReply::Refused(ImportRefusal::Gap { .. }) => {}
+                ImportReply::Refused(refusal) => return Err(refusal),
+            }
+        }
+        Ok(done)
     }
 }
 

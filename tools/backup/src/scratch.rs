@@ -18,8 +18,9 @@ const SLOTS_PER_SYNC: usize = 256;
 
 /// Returns the scratch space for one state. It lies in `TMPDIR`, or else in `/var/tmp`, because `/tmp` is often memory.
 pub fn scratch() -> Scratch {
-    let usual = Some(PathBuf::from("/var/tmp")).filter(|usual| env::var_os("TMPDIR").is_none() && usual.is_dir());
-    let files = TemporaryFile { directory: usual.unwrap_or_else(env::temp_dir), slots: Mutex::default() };
+    let var_tmp = PathBuf::from("/var/tmp");
+    let directory = if env::var_os("TMPDIR").is_none() && var_tmp.is_dir() { var_tmp } else { env::temp_dir() };
+    let files = TemporaryFile { directory, slots: Mutex::default() };
     Scratch::new(Box::new(files), SpillOptions::within(lockstep_wasm::usable_memory()))
 }
 
@@ -43,13 +44,17 @@ struct Slots {
 impl Slots {
     fn write(&mut self, file: &File, pack: u64, contents: &[u8]) -> io::Result<()> {
         let count = contents.len().div_ceil(SLOT_BYTES);
+        // `free` is a stack. New slots go to its bottom, so that released ones are used first.
         while self.free.len() < count {
             self.free.insert(0, self.end);
             self.end += SLOT_BYTES as u64;
         }
         let offsets: Arc<[u64]> = self.free.drain(self.free.len() - count..).rev().collect();
         self.packs.insert(pack, Arc::clone(&offsets));
-        contents.chunks(SLOT_BYTES).zip(&*offsets).try_for_each(|(part, offset)| file.write_all_at(part, *offset))?;
+
+        for (part, offset) in contents.chunks(SLOT_BYTES).zip(&*offsets) {
+            file.write_all_at(part, *offset)?;
+        }
         self.unsynced += count;
         if self.unsynced >= SLOTS_PER_SYNC {
             self.unsynced = 0;
@@ -71,12 +76,16 @@ impl Files for TemporaryFile {
             (FileId::Pack(pack), slots) => slots.file.clone().zip(slots.packs.get(&pack).cloned()),
             (FileId::Chunk(_), _) => None,
         };
-        let ((file, offsets), mut position) = (found.ok_or(io::ErrorKind::NotFound)?, offset as usize);
+        let (file, offsets) = found.ok_or(io::ErrorKind::NotFound)?;
+
+        let mut position = offset as usize;
         while !buffer.is_empty() {
-            let (slot, within) = (position / SLOT_BYTES, position % SLOT_BYTES);
-            let (part, rest) = buffer.split_at_mut(buffer.len().min(SLOT_BYTES - within));
-            file.read_exact_at(part, offsets[slot] + within as u64)?;
-            (position, buffer) = (position + part.len(), rest);
+            let slot = position / SLOT_BYTES;
+            let within_slot = position % SLOT_BYTES;
+            let (part, rest) = buffer.split_at_mut(buffer.len().min(SLOT_BYTES - within_slot));
+            file.read_exact_at(part, offsets[slot] + within_slot as u64)?;
+            position += part.len();
+            buffer = rest;
         }
         Ok(())
     }
@@ -89,14 +98,18 @@ impl Files for TemporaryFile {
 
     fn write(&self, pack: u64, contents: &[u8]) -> io::Result<()> {
         let mut slots = self.slots();
-        let file = slots.file.clone().map_or_else(|| tempfile::tempfile_in(&self.directory).map(Arc::new), Ok);
+        let file = match &slots.file {
+            Some(file) => Ok(Arc::clone(file)),
+            None => tempfile::tempfile_in(&self.directory).map(Arc::new),
+        };
         let written = file.and_then(|file| {
             slots.file = Some(Arc::clone(&file));
             slots.write(&file, pack, contents)
         });
         if let Err(error) = &written
-            && !std::mem::replace(&mut slots.has_warned, true)
+            && !slots.has_warned
         {
+            slots.has_warned = true;
             let directory = self.directory.display();
             tracing::warn!(%directory, %error, "the state stays in memory; set TMPDIR to a directory with space for it");
         }
@@ -104,8 +117,10 @@ impl Files for TemporaryFile {
     }
 
     fn release(&self, pack: u64) {
-        let Slots { packs, free, .. } = &mut *self.slots();
-        free.extend(packs.remove(&pack).iter().flat_map(|offsets| offsets.iter().rev()));
+        let mut slots = self.slots();
+        if let Some(offsets) = slots.packs.remove(&pack) {
+            slots.free.extend(offsets.iter().rev());
+        }
     }
 }
 

@@ -40,7 +40,8 @@ impl SegmentName {
         let [after, last, until] = numbers[..] else { return None };
         let name =
             SegmentName { after: Height::new(after), last: Height::new(last), until: LogTime::from_millis(until) };
-        (after <= last && name.to_string() == text).then_some(name)
+        // Requests derive the object's name from the numbers, so no other spelling of them counts.
+        if after <= last && name.to_string() == text { Some(name) } else { None }
     }
 }
 
@@ -69,9 +70,11 @@ impl Segment {
 
     pub fn encode(&self) -> Bytes {
         let level = self.blocks.iter().map(|block| Body::level_of(block.body())).max();
-        let version = match level.filter(|_| self.configuration.fault_model() == FaultModel::Byzantine) {
-            Some(level) if level > FeatureLevel::CLOCKS => format::LEVELS_VERSION,
-            Some(FeatureLevel::CLOCKS) => format::TICKS_VERSION,
+        let is_byzantine = self.configuration.fault_model() == FaultModel::Byzantine;
+        // The segment gets the oldest format whose readers execute its blocks correctly.
+        let version = match level {
+            Some(level) if is_byzantine && level > FeatureLevel::CLOCKS => format::LEVELS_VERSION,
+            Some(FeatureLevel::CLOCKS) if is_byzantine => format::TICKS_VERSION,
             _ => format::FIRST_VERSION,
         };
         format::seal_as(version, |out| {
@@ -81,16 +84,19 @@ impl Segment {
 
     /// Reads a segment, and checks that it has the heights in its name.
     pub async fn read(store: &Store, service: ServiceId, name: SegmentName) -> Result<Self, BackupError> {
-        let (folder, file) = (store.folder(service, ARCHIVE), name.to_string());
+        let folder = store.folder(service, ARCHIVE);
+        let file = name.to_string();
         let damaged = |cause: &str| BackupError::Damaged { object: folder.locate(&file), cause: cause.to_owned() };
         let bytes = folder.get(&file).await?.ok_or_else(|| damaged("it is missing"))?;
         let segment = format::open(folder.locate(&file), bytes, |reader| {
             let not_before = reader.log_time("time")?;
             let configuration = Configuration::decode(reader.bytes("configuration")?)?;
-            let blocks = (0..reader.u32("block count")?).map(|_| Block::read(reader)).collect::<Result<_, _>>()?;
+            let count = reader.u32("block count")?;
+            let blocks = (0..count).map(|_| Block::read(reader)).collect::<Result<_, _>>()?;
             Ok(Segment { not_before, configuration, blocks })
         })?;
-        if !segment.blocks.iter().map(|block| block.height().prev().get()).eq(name.after.get()..name.last.get()) {
+        let parent_heights = segment.blocks.iter().map(|block| block.height().prev().get());
+        if !parent_heights.eq(name.after.get()..name.last.get()) {
             return Err(damaged("it does not have the blocks in its name"));
         }
         Ok(segment)

@@ -34,15 +34,18 @@ pub struct Survey {
 impl Survey {
     /// Keeps one entry for each voter of `configuration`. The clients must be authorized for admin calls.
     pub fn new(genesis: Genesis, configuration: Configuration, mut voters: Vec<(AdminClient, ReplicaStatus)>) -> Self {
-        let mut missing: Vec<_> = configuration.voters().values().copied().collect();
+        let mut unseen: Vec<_> = configuration.voters().values().copied().collect();
         voters.retain(|(_, status)| {
-            let index = missing.iter().position(|voter| *voter == status.replica);
-            index
-                .filter(|_| status.genesis.as_ref() == Some(&genesis))
-                .map(|index| missing.swap_remove(index))
-                .is_some()
+            let Some(index) = unseen.iter().position(|voter| *voter == status.replica) else { return false };
+            if status.genesis.as_ref() != Some(&genesis) {
+                return false;
+            }
+            unseen.swap_remove(index);
+            true
         });
         voters.sort_by_key(|(_, status)| (!status.is_ready(), status.role == Role::Leader));
+
+        // The voters with the lowest heads form a quorum too, and the highest head among them is the tightest bound.
         let mut heads: Vec<Height> = voters.iter().map(|(_, status)| status.head).collect();
         heads.sort_unstable();
         let committed_max = heads.get(configuration.quorum() - 1).copied();
@@ -59,15 +62,16 @@ impl Survey {
     #[must_use]
     pub fn with_times(self, times: &BTreeMap<ReplicaId, LogTime>) -> Self {
         let mut times: Vec<LogTime> =
-            self.configuration.voters().values().filter_map(|it| times.get(it)).copied().collect();
+            self.configuration.voters().values().filter_map(|voter| times.get(voter)).copied().collect();
         times.sort_unstable();
-        let time = (times.len() >= self.configuration.quorum()).then(|| times[(times.len() - 1) / 2]);
+        let has_quorum = times.len() >= self.configuration.quorum();
+        let time = if has_quorum { Some(times[(times.len() - 1) / 2]) } else { None };
         Survey { time, ..self }
     }
 
     /// Limits a reading of the local clock to the time of the service. The times in a store never decrease, so one
     /// reading that is far ahead would date all later blocks wrongly.
-    pub(crate) fn limit(&self, local: LogTime) -> LogTime {
+    pub(crate) fn clamp_time(&self, local: LogTime) -> LogTime {
         self.time.map_or(local, |time| time.min(local))
     }
 
@@ -98,17 +102,17 @@ impl Survey {
     }
 
     /// Fails if the endpoints now lead to another service than that of `genesis`.
-    pub(crate) fn expect(self, genesis: &Genesis) -> Result<Self, BackupError> {
+    pub(crate) fn require_genesis(self, genesis: &Genesis) -> Result<Self, BackupError> {
         if self.genesis == *genesis {
             return Ok(self);
         }
-        let (old, new) = (genesis.service, self.genesis.service);
+        let old = genesis.service;
+        let new = self.genesis.service;
         Err(BackupError::Refused(format!("the endpoints served service {old}, but now they serve {new}")))
     }
 
     /// Returns the error for `what`, which too few voters delivered. It is permanent if too few others are left.
     pub(crate) fn failure(&self, what: &str, errors: &[AdminError]) -> BackupError {
-        let code = |error: &AdminError| if let AdminError::Refused { code, .. } = error { Some(*code) } else { None };
         let describe = |error: &AdminError| match error {
             AdminError::Refused { address, code: Code::Unimplemented, .. } => {
                 format!("replica {address} runs a release without backups")
@@ -116,14 +120,21 @@ impl Survey {
             error => error.to_string(),
         };
         let causes: Vec<String> = errors.iter().map(describe).collect();
-        let message = match causes.is_empty() {
-            true => format!("failed to read {what}: too few voters responded with the same data"),
-            false => format!("failed to read {what}: {}", causes.join("; ")),
+        let message = if causes.is_empty() {
+            format!("failed to read {what}: too few voters responded with the same data")
+        } else {
+            format!("failed to read {what}: {}", causes.join("; "))
         };
-        let is_final =
-            |code: &Code| matches!(code, Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented);
-        let refusals = errors.iter().filter_map(code).filter(is_final).count();
-        if self.is_enough(refusals) && !self.is_enough(self.voters.len().saturating_sub(refusals)) {
+
+        let is_permanent = |error: &&AdminError| {
+            matches!(
+                error,
+                AdminError::Refused { code: Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented, .. }
+            )
+        };
+        let refusals = errors.iter().filter(is_permanent).count();
+        let others = self.voters.len().saturating_sub(refusals);
+        if self.is_enough(refusals) && !self.is_enough(others) {
             return BackupError::Refused(message);
         }
         BackupError::Unavailable(message)

@@ -27,32 +27,38 @@ const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(20), Duratio
 pub(crate) async fn take(service: &impl Service, mut survey: Survey) -> Result<Height, BackupError> {
     let height = service.request_snapshot().await?;
     let began = Instant::now();
-    let (mut requested, mut surveyed, mut servable) = (began, began, None);
+    let mut requested_at = began;
+    let mut surveyed_at = began;
+    let mut servable_since = None;
     // One faulty voter must not cause further snapshots, because they make the replicas drop blocks.
     let mut skipped = BTreeSet::new();
     loop {
         sleep((began.elapsed() / 4).clamp(POLL_INTERVALS.0, POLL_INTERVALS.1)).await;
         let before = match service.survey().await {
             Ok(next) => {
-                let next = next.expect(&survey.genesis)?;
+                let next = next.require_genesis(&survey.genesis)?;
                 std::mem::replace(&mut survey, next)
             }
-            Err(error) if error.is_transient() && surveyed.elapsed() < OUTAGE_TIMEOUT => continue,
+            Err(error) if error.is_transient() && surveyed_at.elapsed() < OUTAGE_TIMEOUT => continue,
             Err(error) => return Err(error),
         };
-        surveyed = Instant::now();
+        surveyed_at = Instant::now();
         skipped.extend(may_have_skipped(&before, &survey, height));
+
         let agreed = || survey.voters.iter().filter(|(_, status)| status.snapshots.agreed >= Some(height));
         if survey.is_enough(agreed().count()) {
+            // The leader has the most other work, so the followers get a moment to become able to serve the snapshot.
             let followers = agreed().filter(|(_, status)| status.role != Role::Leader).count();
-            let has_waited = servable.get_or_insert(surveyed).elapsed() >= FOLLOWER_GRACE;
-            if survey.is_enough(followers) || agreed().count() == survey.voters.len() || has_waited {
+            let all_have_agreed = agreed().count() == survey.voters.len();
+            let has_waited = servable_since.get_or_insert(surveyed_at).elapsed() >= FOLLOWER_GRACE;
+            if survey.is_enough(followers) || all_have_agreed || has_waited {
                 return Ok(height);
             }
         } else if began.elapsed() >= AGREEMENT_TIMEOUT {
             return Err(not_agreed(&survey, height));
-        } else if survey.is_enough(skipped.len()) || requested.elapsed() >= REPEAT_INTERVAL {
-            (requested, skipped) = (Instant::now(), BTreeSet::new());
+        } else if survey.is_enough(skipped.len()) || requested_at.elapsed() >= REPEAT_INTERVAL {
+            requested_at = Instant::now();
+            skipped.clear();
             if let Err(error) = service.request_snapshot().await {
                 tracing::debug!(%error, "failed to repeat the snapshot point");
             }
@@ -102,16 +108,23 @@ pub(crate) async fn open(
     let mut errors = Vec::new();
     let certified = if survey.is_byzantine() { Some(certified_history(survey).await?.newest().clone()) } else { None };
     // Under load the newest snapshot changes quickly, so the voters that must match are asked at the same time.
-    for group in voters.chunks(if survey.is_byzantine() { voters.len().max(1) } else { 1 }) {
+    let group_size = if survey.is_byzantine() { voters.len().max(1) } else { 1 };
+    for group in voters.chunks(group_size) {
         let results = join_all(group.iter().map(|replica| open_on(replica, survey, wanted, height))).await;
-        let mut opened: Vec<_> =
-            results.into_iter().filter_map(|it| it.map_err(|error| errors.push(error)).ok()).collect();
+        let mut opened = Vec::new();
+        for result in results {
+            match result {
+                Ok(snapshot) => opened.push(snapshot),
+                Err(error) => errors.push(error),
+            }
+        }
+
         let is_vouched = |manifest: &Manifest| {
-            let (service, digest) = (survey.genesis.service, manifest.reference().manifest);
+            // In the crash model, the word of one replica suffices.
+            let Some(members) = &certified else { return true };
+            let digest = manifest.reference().manifest;
             let signatures = opened.iter().filter_map(|(_, reader)| reader.endorsement());
-            certified
-                .as_ref()
-                .is_none_or(|members| is_endorsed(service, &Ed25519::default(), members, digest, signatures))
+            is_endorsed(survey.genesis.service, &Ed25519::default(), members, digest, signatures)
         };
         if let Some(index) = opened.iter().position(|(manifest, _)| is_vouched(manifest)) {
             return Ok(opened.swap_remove(index));
@@ -140,10 +153,8 @@ async fn open_on(
         Wanted::Oldest => replica.read_oldest_snapshot(height).await?,
     };
     let manifest = Manifest::decode(reader.manifest().clone()).map_err(|error| invalid(error.to_string()))?;
-    if *reader.genesis() != survey.genesis
-        || manifest.service != survey.genesis.service
-        || manifest.block.height < height
-    {
+    let is_same_service = *reader.genesis() == survey.genesis && manifest.service == survey.genesis.service;
+    if !is_same_service || manifest.block.height < height {
         return Err(invalid("it opened a snapshot of another service, or an older one".to_owned()));
     }
     Ok((manifest, reader))

@@ -131,8 +131,13 @@ impl Store {
             Ok(found) => opened.metadata().is_ok_and(|opened| opened.ino() != found.ino()),
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
-        let gone = || BackupError::Refused(format!("the directory {} and its backups were moved or removed", self.url));
-        if is_gone { Err(gone()) } else { Ok(()) }
+        if is_gone {
+            return Err(BackupError::Refused(format!(
+                "the directory {} and its backups were moved or removed",
+                self.url
+            )));
+        }
+        Ok(())
     }
 
     pub(crate) fn folder(&self, service: ServiceId, kind: &str) -> Folder {
@@ -149,7 +154,11 @@ fn prepare(directory: &FilePath, create: bool) -> io::Result<PathBuf> {
         DirBuilder::new().recursive(true).mode(0o770).create(directory)?;
     }
     let directory = directory.canonicalize()?;
-    directory.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())?;
+    // A new directory is durable only once its parent is synced.
+    for parent in directory.ancestors().skip(1).take(missing) {
+        File::open(parent)?.sync_all()?;
+    }
+    // This fails if the path is not a directory, or is unreadable.
     fs::read_dir(&directory)?;
     Ok(directory)
 }
@@ -167,6 +176,7 @@ impl Folder {
     /// Lists the objects, in any order.
     pub async fn list(&self) -> Result<Vec<Listed>, BackupError> {
         let entries = self.store.objects.list(Some(&self.path)).try_filter_map(|entry| {
+            // The listing is recursive, and only the objects directly in this folder count.
             let name = entry.location.filename().filter(|name| entry.location == self.path(name)).map(str::to_owned);
             let modified = entry.last_modified.into();
             std::future::ready(Ok(name.map(|name| Listed { name, bytes: entry.size, modified })))
@@ -176,7 +186,8 @@ impl Folder {
 
     /// Returns an object, or `None` if it does not exist.
     pub async fn get(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
-        match async { self.store.objects.get(&self.path(name)).await?.bytes().await }.await {
+        let read = async { self.store.objects.get(&self.path(name)).await?.bytes().await };
+        match read.await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(failed("read", self.locate(name), &error)),
@@ -197,10 +208,12 @@ impl Folder {
         if self.store.objects.put_opts(&self.path(name), bytes.clone().into(), PutMode::Create.into()).await.is_ok() {
             return Ok(bytes);
         }
-        match self.get(name).await? {
-            Some(existing) => Ok(existing),
-            None => self.put(name, bytes.clone()).await.map(|()| bytes),
+        // The object exists, or the store has no conditional writes, or it has failed.
+        if let Some(existing) = self.get(name).await? {
+            return Ok(existing);
         }
+        self.put(name, bytes.clone()).await?;
+        Ok(bytes)
     }
 
     /// Returns the lock of an object that is not empty, and downloads `range` or all of it for that. Only a bucket with
@@ -249,9 +262,13 @@ impl Folder {
         let clean = move |directory: &FilePath| {
             for entry in fs::read_dir(directory)? {
                 let entry = entry?;
-                let is_old =
-                    || entry.metadata().and_then(|it| it.modified()).is_ok_and(|at| at + age < SystemTime::now());
-                if entry.file_name().as_encoded_bytes().contains(&b'#') && is_old() {
+                // `object_store` writes an object to `NAME#NUMBER` first, and no name in a store has that character.
+                let is_temporary = entry.file_name().as_encoded_bytes().contains(&b'#');
+                if !is_temporary {
+                    continue;
+                }
+                let modified = entry.metadata().and_then(|metadata| metadata.modified());
+                if modified.is_ok_and(|modified| modified + age < SystemTime::now()) {
                     fs::remove_file(entry.path())?;
                 }
             }
@@ -266,10 +283,10 @@ impl Folder {
         action: &'static str,
         work: impl FnOnce(&FilePath) -> io::Result<()> + Send + 'static,
     ) -> Result<(), BackupError> {
-        let Some(directory) = self.store.directory.as_ref().map(|(root, _)| root.join(&self.relative)) else {
-            return Ok(());
-        };
-        match tokio::task::spawn_blocking(move || work(&directory)).await.unwrap_or_else(|error| Err(error.into())) {
+        let Some((root, _)) = &self.store.directory else { return Ok(()) };
+        let directory = root.join(&self.relative);
+        let joined = tokio::task::spawn_blocking(move || work(&directory)).await;
+        match joined.unwrap_or_else(|error| Err(error.into())) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(BackupError::Store { action, object: self.locate(""), cause: error.to_string() })
             }
@@ -295,6 +312,7 @@ fn innermost<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::
 /// Describes the innermost cause of an error. An S3 error document is reduced to its code and its message.
 pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     let cause = innermost(error).to_string();
-    let (status, document) = cause.split_at(cause.find('<').unwrap_or(cause.len()));
+    let document_start = cause.find('<').unwrap_or(cause.len());
+    let (status, document) = cause.split_at(document_start);
     s3::summary(status.trim_end_matches([':', ' ', '\n']), document)
 }

@@ -34,7 +34,10 @@ impl Position {
     /// Verifies the next block and moves to it. `certificate` is `None` in the crash model.
     pub fn advance(&mut self, block: &Block, certificate: Option<Certificate>) -> Result<(), String> {
         let header = block.header();
-        if (header.service, header.height, header.parent) != (self.service, self.block.height.next(), self.block.hash) {
+        let next_height = self.block.height.next();
+        let is_next =
+            header.service == self.service && header.height == next_height && header.parent == self.block.hash;
+        if !is_next {
             return Err(format!(
                 "its block {} does not continue the archived block {}",
                 header.height, self.block.height
@@ -55,7 +58,9 @@ impl Position {
     /// Moves to the end of a page, unless one of its blocks is invalid.
     fn advance_over(&mut self, page: &Page) -> Result<(), String> {
         let mut next = self.clone();
-        page.blocks.iter().try_for_each(|(block, certificate)| next.advance(block, certificate.clone()))?;
+        for (block, certificate) in &page.blocks {
+            next.advance(block, certificate.clone())?;
+        }
         *self = next;
         Ok(())
     }
@@ -94,7 +99,8 @@ impl<'a> Tail<'a> {
 
     /// Asks the replicas with each read to keep the blocks above `stored`.
     pub fn holding(self, reader: u64, stored: Height, time: Duration) -> Self {
-        Tail { replicas: self.replicas.into_iter().map(|it| it.holding_blocks(reader, stored, time)).collect(), ..self }
+        let replicas = self.replicas.into_iter().map(|replica| replica.holding_blocks(reader, stored, time)).collect();
+        Tail { replicas, ..self }
     }
 
     /// Reads the next page, and moves `position` to its end.
@@ -102,18 +108,24 @@ impl<'a> Tail<'a> {
         let after = position.block.height;
         let failure = |errors: &[AdminError]| self.survey.failure(&format!("block {}", after.next()), errors);
         if self.survey.is_byzantine() {
-            let pages: FuturesUnordered<_> = self.replicas.iter().map(|it| read_certified(it, after)).collect();
+            let pages: FuturesUnordered<_> =
+                self.replicas.iter().map(|replica| read_certified(replica, after)).collect();
             return choose(pages, &self.survey.configuration, position).await.map_err(|errors| failure(&errors));
         }
-        let (mut index, mut is_compacted) = (0, false);
+
+        // In the crash model, the first replica that has blocks delivers them. One that fails is not asked again.
+        let mut index = 0;
+        let mut is_compacted = false;
         while let Some(replica) = self.replicas.get(index) {
             match read_committed(replica, after).await {
                 Ok(page) if page.blocks.is_empty() => {
-                    (index, is_compacted) = (index + 1, is_compacted || page.base > after)
+                    is_compacted |= page.base > after;
+                    index += 1;
                 }
                 Ok(page) => {
                     position.advance_over(&page).map_err(|reason| forked(replica, &reason))?;
-                    return Ok(Next::Blocks(page.blocks, position.block.height < page.committed));
+                    let has_more = position.block.height < page.committed;
+                    return Ok(Next::Blocks(page.blocks, has_more));
                 }
                 Err(error) => {
                     self.errors.push(error);
@@ -121,18 +133,18 @@ impl<'a> Tail<'a> {
                 }
             }
         }
-        match (self.replicas.is_empty(), is_compacted) {
-            (true, _) => Err(failure(&self.errors)),
-            (false, true) => Ok(Next::Gap),
-            (false, false) => Ok(Next::End),
+        if self.replicas.is_empty() {
+            return Err(failure(&self.errors));
         }
+        Ok(if is_compacted { Next::Gap } else { Next::End })
     }
 
     /// Returns the oldest block above `after` of each replica of a Byzantine service. They are not verified.
     pub async fn oldest(&self, after: Height) -> Vec<(Block, Option<Certificate>)> {
         let first = |replica| async move {
             let base = read_certified(replica, after).await.ok()?.base;
-            read_certified(replica, base.max(after)).await.ok()?.blocks.into_iter().next()
+            let page = read_certified(replica, base.max(after)).await.ok()?;
+            page.blocks.into_iter().next()
         };
         futures::future::join_all(self.replicas.iter().map(first)).await.into_iter().flatten().collect()
     }
@@ -146,29 +158,42 @@ pub(crate) async fn choose(
     members: &Configuration,
     position: &mut Position,
 ) -> Result<Next, Vec<AdminError>> {
-    let (after, quorum, liars) = (position.block.height, members.quorum(), members.liars_max());
-    let (mut pages, mut errors, mut is_last) = (Vec::<Page>::new(), Vec::new(), false);
+    let after = position.block.height;
+    let quorum = members.quorum();
+    let liars = members.liars_max();
+    let mut pages: Vec<Page> = Vec::new();
+    let mut errors = Vec::new();
+    let mut all_have_responded = false;
     loop {
         match responses.next().await {
             Some(Ok(page)) => pages.push(page),
             Some(Err(error)) => errors.push(error),
-            None => is_last = true,
+            None => all_have_responded = true,
         }
+
+        // Try the longest page first. An invalid one becomes an error, and does not count towards the quorum.
         pages.sort_by_key(|page| Reverse(page.blocks.len()));
-        while (is_last || pages.len() >= quorum) && pages.first().is_some_and(|page| !page.blocks.is_empty()) {
-            match position.advance_over(&pages[0]) {
+        while (all_have_responded || pages.len() >= quorum)
+            && let Some(longest) = pages.first()
+            && !longest.blocks.is_empty()
+        {
+            match position.advance_over(longest) {
                 Ok(()) => {
+                    // Nothing proves a replica's committed height, so a correct one must be among those ahead.
                     let ahead = pages.iter().filter(|page| page.committed > position.block.height).count();
-                    return Ok(Next::Blocks(pages.swap_remove(0).blocks, ahead > liars));
+                    let has_more = ahead > liars;
+                    return Ok(Next::Blocks(pages.swap_remove(0).blocks, has_more));
                 }
                 Err(reason) => errors.push(AdminError::Other { address: pages.remove(0).address, reason }),
             }
         }
+
         let compacted = pages.iter().filter(|page| page.base > after).count();
-        if compacted <= liars && (pages.len() >= quorum || (is_last && pages.len() > liars)) {
+        let has_enough_pages = pages.len() >= quorum || (all_have_responded && pages.len() > liars);
+        if has_enough_pages && compacted <= liars {
             return Ok(Next::End);
         }
-        if is_last {
+        if all_have_responded {
             return if compacted >= quorum { Ok(Next::Gap) } else { Err(errors) };
         }
     }
@@ -176,7 +201,7 @@ pub(crate) async fn choose(
 
 async fn read_certified(replica: &AdminClient, after: Height) -> Result<Page, AdminError> {
     let page = replica.blocks(after).await?;
-    let blocks = page.blocks.into_iter().map(|it| (it.block, Some(it.certificate))).collect();
+    let blocks = page.blocks.into_iter().map(|certified| (certified.block, Some(certified.certificate))).collect();
     Ok(Page { address: replica.address().to_owned(), blocks, base: page.base, committed: page.head })
 }
 

@@ -30,8 +30,8 @@ pub(crate) struct Inventory {
 
 impl Inventory {
     pub async fn read(store: &Store, service: ServiceId) -> Result<Self, BackupError> {
-        let (chunks, damaged) =
-            (store.folder(service, CHUNKS).list().await?, store.folder(service, DAMAGED).list().await?);
+        let chunks = store.folder(service, CHUNKS).list().await?;
+        let damaged = store.folder(service, DAMAGED).list().await?;
         Ok(Inventory {
             sizes: chunks.iter().filter_map(|entry| Some((Digest::from_hex(&entry.name)?, entry.bytes))).collect(),
             damaged: damaged.iter().filter_map(|entry| Digest::from_hex(&entry.name)).collect(),
@@ -74,7 +74,7 @@ impl Upload<'_> {
         S: Stream<Item = Result<(Digest, Bytes), BackupError>>,
     {
         let lease = Lease::take(self.store, self.backup.service(), lease::BACKUP, self.backup.encode()).await?;
-        let result = async {
+        let write = async {
             lease.guard(self.wait_for_prunes(&lease)).await?;
             let lock = lease.lock().await?;
             lease.guard(self.write_chunks(fetch)).await?;
@@ -83,10 +83,11 @@ impl Upload<'_> {
                 lease.guard(self.lock_chunks(lock)).await?;
             }
             let backup = self.write_record(&lease).await?;
-            let lock = lock.filter(|_| backup.digest() == self.backup.digest());
-            Ok((backup, lock))
+            // The lock says nothing about the chunks of another process's backup.
+            let is_same_snapshot = backup.digest() == self.backup.digest();
+            Ok((backup, if is_same_snapshot { lock } else { None }))
         };
-        let result = result.await;
+        let result = write.await;
         lease.release().await;
         result
     }
@@ -108,12 +109,16 @@ impl Upload<'_> {
     where
         S: Stream<Item = Result<(Digest, Bytes), BackupError>>,
     {
-        let (store, service) = (self.store, self.backup.service());
+        let store = self.store;
+        let service = self.backup.service();
         let inventory = &Inventory::read(store, service).await?;
-        let missing =
-            self.backup.manifest.chunks.iter().filter(|chunk| !inventory.has(chunk)).map(|chunk| chunk.digest);
-        let missing: Vec<Digest> = missing.collect::<BTreeSet<_>>().into_iter().collect();
-        let (done, total) = (&Cell::new(0), missing.len() as u64);
+        let chunks = self.backup.manifest.chunks.iter();
+        let distinct: BTreeSet<Digest> =
+            chunks.filter(|chunk| !inventory.has(chunk)).map(|chunk| chunk.digest).collect();
+        let missing: Vec<Digest> = distinct.into_iter().collect();
+
+        let done = &Cell::new(0);
+        let total = missing.len() as u64;
         let write = |(digest, bytes): (Digest, Bytes)| async move {
             let size = bytes.len() as u64;
             store.folder(service, CHUNKS).put(&digest.to_hex(), bytes).await?;
@@ -132,7 +137,9 @@ impl Upload<'_> {
     async fn lock_chunks(&self, lock: Lock) -> Result<(), BackupError> {
         let chunks: BTreeSet<Digest> = self.backup.manifest.chunks.iter().map(|chunk| chunk.digest).collect();
         let folder = &self.store.folder(self.backup.service(), CHUNKS);
-        let (done, total, has_warned) = (&Cell::new(0), chunks.len() as u64, &Cell::new(false));
+        let done = &Cell::new(0);
+        let total = chunks.len() as u64;
+        let has_warned = &Cell::new(false);
         let extend = |digest: Digest| async move {
             if let Err(error) = folder.extend_lock(&digest.to_hex(), lock).await {
                 if !has_warned.replace(true) {
@@ -150,7 +157,8 @@ impl Upload<'_> {
 
     /// Adds a version of a stored chunk. If the chunk is corrupt, the next attempt takes it from a replica.
     async fn rewrite(&self, digest: Digest) -> Result<(), BackupError> {
-        let (folder, name) = (self.store.folder(self.backup.service(), CHUNKS), digest.to_hex());
+        let folder = self.store.folder(self.backup.service(), CHUNKS);
+        let name = digest.to_hex();
         let Some(bytes) = folder.get(&name).await?.filter(|bytes| Digest::of(bytes) == digest) else {
             mark(self.store, self.backup, &[digest]).await?;
             return Err(BackupError::Unavailable(format!("{} is missing or corrupt", folder.locate(&name))));
@@ -160,8 +168,11 @@ impl Upload<'_> {
         Ok(())
     }
 
+    /// Writes the record unless its name is taken, and then the head. Returns the backup that has the name.
     async fn write_record(&self, lease: &Lease) -> Result<Backup, BackupError> {
-        let (service, name, record) = (self.backup.service(), &self.backup.name, self.backup.encode());
+        let service = self.backup.service();
+        let name = &self.backup.name;
+        let record = self.backup.encode();
         let folder = self.store.folder(service, BACKUPS);
         let stored = folder.put_if_absent(name.as_str(), record.clone()).await?;
         if stored == record

@@ -68,7 +68,8 @@ impl<W: Write> ChainWriter<W> {
 
     fn write_raw(&mut self, tag: u8, value: &[u8]) -> io::Result<()> {
         self.out.write_all(&[tag])?;
-        self.out.write_all(&u32::try_from(value.len()).map_err(io::Error::other)?.to_be_bytes())?;
+        let length = u32::try_from(value.len()).map_err(io::Error::other)?;
+        self.out.write_all(&length.to_be_bytes())?;
         self.out.write_all(value)
     }
 }
@@ -89,7 +90,8 @@ impl<R: Read> ChainReader<R> {
     /// # Errors
     /// The input is not an export.
     pub fn new(mut input: R) -> Result<Self, String> {
-        let (mut magic, mut service) = ([0; MAGIC.len()], [0; 16]);
+        let mut magic = [0; MAGIC.len()];
+        let mut service = [0; 16];
         match input.read_exact(&mut magic).and_then(|()| input.read_exact(&mut service)) {
             Err(error) if error.kind() != ErrorKind::UnexpectedEof => Err(error.to_string()),
             _ if magic != *MAGIC => Err("it is not a file that `lockstep chain export` wrote".to_owned()),
@@ -128,6 +130,7 @@ impl<R: Read> ChainReader<R> {
         record.map(Some).map_err(|error| damaged(&error))
     }
 
+    /// Checks the `count` of the end record, and that nothing follows it.
     fn check_end(&mut self, count: &[u8]) -> Result<(), String> {
         if count != self.records.to_be_bytes() {
             return Err(format!("its end record does not match the {} records before it", self.records));

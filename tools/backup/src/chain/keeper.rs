@@ -73,28 +73,36 @@ impl<'a, S: Service> Keeper<'a, S> {
         error
     }
 
+    /// Reads the log from the voters of the last survey, while the next survey runs.
     async fn follow(&self, mut survey: Survey) -> Result<Infallible, BackupError> {
         let mut end = self.resume().await?;
         self.stored.send_replace(end.position.block.height);
         loop {
             let is_surveyed = Cell::new(false);
-            let next = async {
+            let survey_again = async {
                 sleep(SURVEY_INTERVAL).await;
                 // The archive's writer reports a failed survey, and the known voters still serve.
-                let next = self.run.service.survey().await.and_then(|it| it.expect(&self.run.genesis));
+                let next = self.run.service.survey().await.and_then(|next| next.require_genesis(&self.run.genesis));
                 is_surveyed.set(true);
                 Ok::<_, BackupError>(next.ok())
             };
             let read = async {
                 while !is_surveyed.get() {
-                    if let Err(error) = self.step(&survey, &mut end).await {
-                        self.run.pause_after(self.write(&mut end).await.err().unwrap_or(error)).await?;
+                    if let Err(step_error) = self.step(&survey, &mut end).await {
+                        // The service may never return, so the blocks in memory must not wait for it.
+                        let error = match self.write(&mut end).await {
+                            Ok(()) => step_error,
+                            Err(write_error) => write_error,
+                        };
+                        self.run.pause_after(error).await?;
                     }
                 }
                 Ok(())
             };
-            let (next, ()) = futures::future::try_join(next, read).await?;
-            survey = next.unwrap_or(survey);
+            let (next, ()) = futures::future::try_join(survey_again, read).await?;
+            if let Some(next) = next {
+                survey = next;
+            }
         }
     }
 
@@ -103,7 +111,8 @@ impl<'a, S: Service> Keeper<'a, S> {
         let StoredChain { folder, mut parts } = StoredChain::list(self.run.store, self.run.genesis.service).await?;
         parts.sort_by_key(|part| part.last);
         for name in parts.iter().rev().map(SegmentName::to_string) {
-            match End::of_part(&self.run.genesis, &folder.get(&name).await?.unwrap_or_default()) {
+            let part = folder.get(&name).await?.unwrap_or_default();
+            match End::of_part(&self.run.genesis, &part) {
                 Ok(end) => return Ok(end),
                 Err(cause) => {
                     let error = BackupError::Damaged { object: folder.locate(&name), cause };
@@ -116,16 +125,16 @@ impl<'a, S: Service> Keeper<'a, S> {
 
     /// Writes a part if one is due, and reads one page.
     async fn step(&self, survey: &Survey, end: &mut End) -> Result<(), BackupError> {
-        if self.is_wanted(end)
-            || end.pending_bytes >= SEGMENT_BYTES
-            || end.written.elapsed() >= self.run.options.interval
-        {
+        let is_full = end.pending_bytes >= SEGMENT_BYTES;
+        if self.is_wanted(end) || is_full || end.written.elapsed() >= self.run.options.interval {
             self.write(end).await?;
         }
+
         let mut tail = Tail::new(survey).holding(self.run.reader(CHAIN), *self.stored.borrow(), HOLD_TIME);
         let has_more = match tail.next(&mut end.position).await? {
             Next::Blocks(blocks, has_more) => {
                 end.append(blocks).map_err(BackupError::Refused)?;
+                // This tells `reaches` that the keeper makes progress, although the stored height is the same.
                 self.stored.send_modify(|_| {});
                 has_more
             }
@@ -138,6 +147,7 @@ impl<'a, S: Service> Keeper<'a, S> {
         Ok(())
     }
 
+    /// Returns whether the archive waits for a height that writing the pending blocks would reach.
     fn is_wanted(&self, end: &End) -> bool {
         let wanted = self.wanted.get();
         !end.pending.is_empty() && *self.stored.borrow() < wanted && wanted <= end.position.block.height
@@ -145,7 +155,8 @@ impl<'a, S: Service> Keeper<'a, S> {
 
     /// Continues at the oldest block that f+1 replicas retain. One alone could hand out old blocks forever.
     async fn skip_gap(&self, survey: &Survey, end: &mut End) -> Result<(), BackupError> {
-        let (service, after) = (end.position.service, end.position.block.height);
+        let service = end.position.service;
+        let after = end.position.block.height;
         if after == Height::ZERO && !self.run.options.allow_incomplete {
             return Err(BackupError::Refused(
                 "the replicas no longer have block 1, so the chain cannot start at the genesis; pass \
@@ -153,29 +164,44 @@ impl<'a, S: Service> Keeper<'a, S> {
                     .to_owned(),
             ));
         }
+        // A part holds only consecutive blocks, so the current one ends before the gap.
         self.write(end).await?;
+
         let history = certified_history(survey).await?;
         let mut starts = Vec::new();
         for (block, certificate) in Tail::new(survey).oldest(after).await {
-            let position = position_after(service, &history, &block, certificate.clone());
-            starts.extend(position.ok().filter(|it| it.block.height > after).map(|it| (it, (block, certificate))));
+            if let Ok(position) = position_after(service, &history, &block, certificate.clone())
+                && position.block.height > after
+            {
+                starts.push((position, (block, certificate)));
+            }
         }
         starts.sort_by_key(|(position, _)| position.block.height);
         let start = starts.into_iter().nth(survey.configuration.liars_max());
         let (position, first) = start.ok_or_else(|| survey.failure("the oldest block", &[]))?;
+
         (self.run.observe)(ArchiveEvent::ChainGap(after));
-        self.run.lose(format!("the certified chain lacks blocks {} to {}", after.next(), position.block.height.prev()));
-        (end.history, end.position) = (history, position);
+        self.run.note_loss(format!(
+            "the certified chain lacks blocks {} to {}",
+            after.next(),
+            position.block.height.prev()
+        ));
+        end.history = history;
+        end.position = position;
         end.append(vec![first]).map_err(BackupError::Refused)
     }
 
+    /// Writes the pending blocks as one part, if there are any.
     async fn write(&self, end: &mut End) -> Result<(), BackupError> {
         let (Some(first), Some(last)) = (end.pending.first(), end.pending.last()) else { return Ok(()) };
-        let (after, last) = (first.block.height().prev(), last.block.header());
+        let after = first.block.height().prev();
+        let last = last.block.header();
         let name = SegmentName { after, last: last.height, until: last.log_time };
         let part = end.encode().expect("writing to memory succeeds");
         self.run.store.folder(end.position.service, CHAIN).put(&name.to_string(), part.into()).await?;
-        (end.pending, end.pending_bytes, end.written) = (Vec::new(), 0, Instant::now());
+        end.pending = Vec::new();
+        end.pending_bytes = 0;
+        end.written = Instant::now();
         self.stored.send_replace(name.last);
         Ok(())
     }
@@ -188,8 +214,11 @@ impl End {
         End { history: History::new(genesis), position, pending: Vec::new(), pending_bytes: 0, written: Instant::now() }
     }
 
+    /// Verifies the membership changes of a stored part and its last block, and returns the end after that block.
     fn of_part(genesis: &Genesis, part: &[u8]) -> Result<Self, String> {
-        let (mut reader, mut end, mut last) = (ChainReader::new(part)?, End::new(genesis), None);
+        let mut reader = ChainReader::new(part)?;
+        let mut end = End::new(genesis);
+        let mut last = None;
         while let Some(record) = reader.read()? {
             match record {
                 Record::Change(change) => end.add_change(*change)?,
@@ -222,8 +251,12 @@ impl End {
     fn encode(&self) -> io::Result<Vec<u8>> {
         let mut part = Vec::new();
         let mut writer = ChainWriter::new(&mut part, self.position.service)?;
-        let changes = self.history.changes_from(Epoch::FIRST).iter().map(|it| Record::Change(Box::new(it.clone())));
-        changes.chain(self.pending.iter().cloned().map(Record::Block)).try_for_each(|record| writer.write(&record))?;
+        for change in self.history.changes_from(Epoch::FIRST) {
+            writer.write(&Record::Change(Box::new(change.clone())))?;
+        }
+        for block in &self.pending {
+            writer.write(&Record::Block(block.clone()))?;
+        }
         writer.finish()?;
         Ok(part)
     }
@@ -239,9 +272,15 @@ fn position_after(
     let header = block.header();
     // The voters of an epoch can still sign after it has ended.
     let has_ended = history.changes_from(header.epoch).first().is_some_and(|end| end.header.height < header.height);
-    let configuration = history.configuration(header.epoch).filter(|_| !has_ended && header.height > Height::ZERO);
-    let configuration = configuration.ok_or("its block lies outside of the known epochs")?.clone();
+    let is_in_epoch = !has_ended && header.height > Height::ZERO;
+    let configuration = match history.configuration(header.epoch) {
+        Some(configuration) if is_in_epoch => configuration.clone(),
+        _ => return Err("its block lies outside of the known epochs".to_owned()),
+    };
+
+    // The parent is taken from the block itself, so only the certificate vouches for the block.
     let parent = BlockRef { height: header.height.prev(), hash: header.parent, ..BlockRef::GENESIS };
     let mut position = Position { service, block: parent, configuration };
-    position.advance(block, certificate).map(|()| position)
+    position.advance(block, certificate)?;
+    Ok(position)
 }

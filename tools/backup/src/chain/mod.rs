@@ -40,9 +40,9 @@ impl StoredChain {
     pub fn ranges(&self) -> Vec<RangeInclusive<Height>> {
         let mut ranges: Vec<RangeInclusive<Height>> = Vec::new();
         for part in &self.parts {
-            match ranges.last_mut().filter(|range| part.after <= *range.end()) {
-                Some(range) => *range = *range.start()..=part.last.max(*range.end()),
-                None => ranges.push(part.after.next()..=part.last),
+            match ranges.last_mut() {
+                Some(range) if part.after <= *range.end() => *range = *range.start()..=part.last.max(*range.end()),
+                _ => ranges.push(part.after.next()..=part.last),
             }
         }
         ranges
@@ -59,19 +59,26 @@ impl StoredChain {
     ) -> Result<(), BackupError> {
         let mut parts = std::pin::pin!(self.fetch(heights));
         while let Some((name, bytes)) = parts.next().await {
-            let visited = bytes?.ok_or_else(|| "it is missing".to_owned()).and_then(|bytes| visit(&bytes));
+            let visited = match bytes? {
+                Some(bytes) => visit(&bytes),
+                None => Err("it is missing".to_owned()),
+            };
             visited.map_err(|cause| BackupError::Damaged { object: self.folder.locate(&name), cause })?;
         }
         Ok(())
     }
 
+    /// Downloads the parts that cover `heights`, in order. It skips a part whose blocks the earlier ones have.
     fn fetch(
         &self,
         heights: RangeInclusive<Height>,
     ) -> impl Stream<Item = (String, Result<Option<Bytes>, BackupError>)> {
-        let (mut reached, mut names) = (heights.start().prev(), Vec::new());
+        let mut reached = heights.start().prev();
+        let mut names = Vec::new();
         for part in &self.parts {
-            if reached < part.last && reached.max(part.after) < *heights.end() {
+            let adds_blocks = reached < part.last;
+            let adds_from_within_range = reached.max(part.after) < *heights.end();
+            if adds_blocks && adds_from_within_range {
                 reached = part.last;
                 names.push(part.to_string());
             }

@@ -68,7 +68,10 @@ impl Connection {
         });
         let connection =
             Connection { has_answered: true.into(), bearer, ..Connection::new(channels.collect(), options.timeout) };
-        if connection.channels.is_empty() { Err("no endpoint is reachable".to_owned()) } else { Ok(connection) }
+        if connection.channels.is_empty() {
+            return Err("no endpoint is reachable".to_owned());
+        }
+        Ok(connection)
     }
 
     fn new(channels: Vec<Channel>, timeout: Duration) -> Self {
@@ -91,7 +94,8 @@ impl Connection {
 
     /// Returns the oldest revision that can be read. No unary call reports it, so this bisects.
     pub async fn oldest_revision(&self) -> Result<i64, Status> {
-        let (mut compacted, mut readable) = (0, self.revision().await?);
+        let mut compacted = 0;
+        let mut readable = self.revision().await?;
         while compacted + 1 < readable {
             let revision = i64::midpoint(compacted, readable);
             match self.range(pb::RangeRequest { key: vec![0].into(), revision, ..Default::default() }).await {
@@ -146,8 +150,8 @@ impl Connection {
         let send = |channel: Channel, request: Request<pb::AuthenticateRequest>| async move {
             AuthClient::new(channel).authenticate(request).await
         };
-        match self.call(pb::AuthenticateRequest { name: PROBING_USER.to_owned(), password: String::new() }, send).await
-        {
+        let login = pb::AuthenticateRequest { name: PROBING_USER.to_owned(), password: String::new() };
+        match self.call(login, send).await {
             Err(status) if status.message() == "etcdserver: authentication is not enabled" => Ok(false),
             // Other servers of etcd's API may have no users at all.
             Err(status) if status.code() == Code::Unimplemented => Ok(false),
@@ -190,7 +194,10 @@ impl Connection {
         let started = Instant::now();
         loop {
             let channel = &self.channels[self.failures.load(Relaxed) % self.channels.len()];
-            let attempt = async { send(channel.clone(), self.authenticated(channel, message.clone()).await?).await };
+            let attempt = async {
+                let request = self.authenticated(channel, message.clone()).await?;
+                send(channel.clone(), request).await
+            };
             let status = match timeout(self.timeout, attempt).await {
                 Ok(Ok(response)) => {
                     self.has_answered.store(true, Relaxed);
@@ -199,6 +206,7 @@ impl Connection {
                 Ok(Err(status)) => status,
                 Err(_) => self.timed_out(),
             };
+
             self.failures.fetch_add(1, Relaxed);
             // A token expires, and a restart of etcd invalidates it.
             let had_token = self.token.lock().unwrap_or_else(PoisonError::into_inner).take().is_some();
@@ -250,7 +258,9 @@ async fn dial(tls: Arc<ClientConfig>, uri: Uri) -> Result<TokioIo<TlsStream<TcpS
     let host = host.trim_matches(['[', ']']);
     let socket = TcpStream::connect((host, port)).await?;
     socket.set_nodelay(true)?;
-    Ok(TokioIo::new(TlsConnector::from(tls).connect(ServerName::try_from(host.to_owned())?, socket).await?))
+    let server_name = ServerName::try_from(host.to_owned())?;
+    let stream = TlsConnector::from(tls).connect(server_name, socket).await?;
+    Ok(TokioIo::new(stream))
 }
 
 /// Describes a failed call. Only the innermost cause of a transport error is informative.

@@ -29,14 +29,19 @@ pub(super) struct Draft {
 impl Draft {
     pub fn new(revision: i64, accounts: Accounts, quota: u64) -> Result<Self, ImportError> {
         let mut loader = Loader::new(revision)?.with_scratch(&crate::scratch());
-        let (users, roles, auth_enabled) = (accounts.users.len(), accounts.roles.len(), accounts.enabled);
+        let users = accounts.users.len();
+        let roles = accounts.roles.len();
+        let auth_enabled = accounts.enabled;
         loader.accounts(accounts)?;
         Ok(Draft { loader, revision, quota, fingerprints: Vec::new(), users, roles, auth_enabled })
     }
 
     /// Adds the keys that the revision itself has deleted, if they are known. Only then can a watch start at it.
     pub fn deletes(&mut self, keys: Option<BTreeSet<Bytes>>) -> Result<(), ImportError> {
-        Ok(keys.map_or(Ok(()), |keys| self.loader.deletes(keys))?)
+        if let Some(keys) = keys {
+            self.loader.deletes(keys)?;
+        }
+        Ok(())
     }
 
     pub fn lease(&mut self, id: i64, ttl: i64, remaining: i64) -> Result<(), ImportError> {
@@ -53,10 +58,9 @@ impl Draft {
             progress.report("reading keys", read, total);
         }
         if self.loader.bytes() > self.quota {
-            Err(ImportError::Quota { quota: self.quota, read, total })
-        } else {
-            Ok(())
+            return Err(ImportError::Quota { quota: self.quota, read, total });
         }
+        Ok(())
     }
 
     /// Imports the state, and compares it afterwards.
@@ -67,21 +71,24 @@ impl Draft {
         progress: &Progress,
     ) -> Result<Imported, ImportError> {
         let Draft { loader, revision, fingerprints, users, roles, auth_enabled, .. } = self;
-        let (keys, leases, state) = (fingerprints.len(), loader.leases(), loader.finish()?);
+        let keys = fingerprints.len();
+        let leases = loader.leases();
+        let state = loader.finish()?;
         let report = |done, parts| progress.report("importing", done, parts);
         let service = restore(&state, target, numbering, report).await?.service;
         drop(state);
+
         let copy = Connection::to_service(target.options(), target.token()).map_err(ImportError::Unverified)?;
         if auth_enabled && !copy.auth_status().await.map_err(copy_error)?.enabled {
             return Err(ImportError::Differs("it has authentication disabled".to_owned()));
         }
-        let first =
+        let service_revision =
             if numbering == Numbering::Skip { copy.oldest_revision().await.map_err(copy_error)? } else { revision };
-        verify(&copy, first, &fingerprints, progress).await?;
+        verify(&copy, service_revision, &fingerprints, progress).await?;
         Ok(Imported {
             service,
             revision,
-            service_revision: first,
+            service_revision,
             keys,
             leases,
             users,
@@ -99,7 +106,8 @@ fn copy_error(status: tonic::Status) -> ImportError {
 
 /// Compares the keys of the service with what the source returned.
 async fn verify(copy: &Connection, revision: i64, expected: &[Digest], progress: &Progress) -> Result<(), ImportError> {
-    let (mut pages, mut done) = (Pages::new(copy, revision), 0);
+    let mut pages = Pages::new(copy, revision);
+    let mut done = 0;
     while let Some(page) = pages.next().await.map_err(copy_error)? {
         compare(&page, &expected[done..])?;
         done += page.len();
@@ -113,12 +121,12 @@ async fn verify(copy: &Connection, revision: i64, expected: &[Digest], progress:
 
 /// Checks that the fingerprints of a page are a prefix of `expected`.
 fn compare(page: &[pb::KeyValue], expected: &[Digest]) -> Result<(), ImportError> {
-    match page.iter().enumerate().find(|(index, kv)| expected.get(*index) != Some(&fingerprint(kv))) {
-        Some((_, kv)) => {
-            Err(ImportError::Differs(format!("the first difference is at the key {}", quote_key(&kv.key))))
+    for (index, kv) in page.iter().enumerate() {
+        if expected.get(index) != Some(&fingerprint(kv)) {
+            return Err(ImportError::Differs(format!("the first difference is at the key {}", quote_key(&kv.key))));
         }
-        None => Ok(()),
     }
+    Ok(())
 }
 
 /// Returns a digest of all fields of a key.

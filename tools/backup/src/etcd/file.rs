@@ -36,10 +36,14 @@ pub(super) fn read(
     progress.report("reading the history", 0, 0);
     let mut keys = file.keys(quota)?;
     let mut draft = Draft::new(keys.revision(), accounts, quota)?;
-    draft.deletes(keys.take_deletes().filter(|_| options.numbering == Numbering::Keep))?;
+    let deletes = keys.take_deletes();
+    if options.numbering == Numbering::Keep {
+        draft.deletes(deletes)?;
+    }
     for lease in leases {
         // As in a restored etcd, a lease without a checkpoint starts again.
-        draft.lease(lease.id, lease.ttl, if lease.remaining > 0 { lease.remaining } else { lease.ttl })?;
+        let remaining = if lease.remaining > 0 { lease.remaining } else { lease.ttl };
+        draft.lease(lease.id, lease.ttl, remaining)?;
     }
     let total = keys.remaining() as u64;
     while let Some(kv) = keys.read()? {

@@ -45,8 +45,10 @@ pub async fn read_page(
     end: Bytes,
     limit: u32,
 ) -> Result<(Vec<(Bytes, Bytes)>, bool), String> {
+    // In etcd's API, a single zero byte stands for an open bound.
     let [key, range_end] = [start, end].map(|bound| if bound.is_empty() { Bytes::from_static(&[0]) } else { bound });
-    let (connection, mut limit) = (Connection::to_service(service, admin_token)?, i64::from(limit));
+    let connection = Connection::to_service(service, admin_token)?;
+    let mut limit = i64::from(limit);
     loop {
         let request = pb::RangeRequest { key: key.clone(), range_end: range_end.clone(), limit, ..Default::default() };
         match connection.range(request).await {
@@ -179,9 +181,13 @@ pub async fn import(
     }
 
     let imported = draft.import(target, options.numbering, progress).await?;
-    let (source_revision, granted) = futures::future::try_join(source.revision(), source.leases()).await.ok().unzip();
-    let missed_leases = granted.iter().flatten().filter(|id| lease_ids.binary_search(id).is_err()).count();
-    Ok(Imported { source_revision, missed_leases, ..imported })
+
+    // The import has succeeded, so a source that no longer answers is no error.
+    let Ok((source_revision, granted)) = futures::future::try_join(source.revision(), source.leases()).await else {
+        return Ok(Imported { source_revision: None, missed_leases: 0, ..imported });
+    };
+    let missed_leases = granted.iter().filter(|id| lease_ids.binary_search(id).is_err()).count();
+    Ok(Imported { source_revision: Some(source_revision), missed_leases, ..imported })
 }
 
 /// Like [`import`], from a snapshot file or a member's database.
@@ -194,10 +200,12 @@ pub async fn import_file(
     options: ImportOptions,
     progress: &Progress,
 ) -> Result<Imported, ImportError> {
-    let (path, opening, reading) = (path.to_owned(), progress.clone(), progress.clone());
-    let reader = blocking(move || file::open(&path, &opening)).await?;
+    let path = path.to_owned();
+    let open_progress = progress.clone();
+    let reader = blocking(move || file::open(&path, &open_progress)).await?;
     let quota = quota_of(target).await?;
-    let draft = blocking(move || file::read(reader, quota, options, &reading)).await?;
+    let read_progress = progress.clone();
+    let draft = blocking(move || file::read(reader, quota, options, &read_progress)).await?;
     draft.import(target, options.numbering, progress).await
 }
 

@@ -37,14 +37,19 @@ impl<'a> Pages<'a> {
         let Some(start) = self.start.take() else { return Ok(None) };
         let pb::RangeResponse { kvs, more, count, .. } = self.read(start).await?;
         self.total.get_or_insert(count.max(0).cast_unsigned());
-        self.start = kvs.last().filter(|_| more).map(|last| [&*last.key, &[0]].concat().into());
-        self.limit = next_limit(self.limit, kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum());
+        if more && let Some(last) = kvs.last() {
+            // The next possible key is the last one with a zero byte appended.
+            self.start = Some([&*last.key, &[0]].concat().into());
+        }
+        let page_bytes = kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        self.limit = next_limit(self.limit, page_bytes);
         Ok(Some(kvs))
     }
 
     /// Reads a page, and asks for fewer keys if it is too large or too slow.
     async fn read(&mut self, key: Bytes) -> Result<pb::RangeResponse, Status> {
-        let (revision, range_end) = (self.revision, Bytes::from_static(&[0]));
+        let revision = self.revision;
+        let range_end = Bytes::from_static(&[0]);
         let request = pb::RangeRequest { key, range_end, revision, ..Default::default() };
         loop {
             match self.connection.range(pb::RangeRequest { limit: self.limit as i64, ..request.clone() }).await {
@@ -67,7 +72,9 @@ fn may_be_too_large(status: &Status) -> bool {
 
 /// Returns the number of keys to ask for after a page of this size. It grows slowly, because sizes vary by prefix.
 fn next_limit(limit: usize, bytes: usize) -> usize {
-    (limit * PAGE_BYTES / bytes.max(1)).clamp(1, (2 * limit).min(PAGE_KEYS_MAX))
+    let fitting = limit * PAGE_BYTES / bytes.max(1);
+    let limit_max = (2 * limit).min(PAGE_KEYS_MAX);
+    fitting.clamp(1, limit_max)
 }
 
 #[cfg(test)]

@@ -25,7 +25,8 @@ const EVENTS_WAIT_MAX: Duration = Duration::from_secs(3);
 
 pub(super) fn source_error(status: Status) -> ImportError {
     let is_anonymous = status.message() == lockstep_etcd::Error::UserEmpty.to_string();
-    ImportError::Source(describe(&status) + if is_anonymous { "; pass --from-user root" } else { "" })
+    let advice = if is_anonymous { "; pass --from-user root" } else { "" };
+    ImportError::Source(describe(&status) + advice)
 }
 
 /// Returns the users and roles, or none if authentication is disabled. Only a snapshot has the password hashes, so
@@ -41,7 +42,9 @@ pub(super) async fn accounts(source: &Connection, progress: &Progress) -> Result
         }
         _ => ImportError::Accounts(describe(&status)),
     };
-    let (mut file, mut done) = (tempfile::tempfile().map_err(unwritable)?, 0);
+
+    let mut file = tempfile::tempfile().map_err(unwritable)?;
+    let mut done = 0;
     let mut pieces = source.snapshot().await.map_err(failed)?;
     while let Some(piece) = source.next_piece(&mut pieces).await.map_err(failed)? {
         file.write_all(&piece.blob).map_err(unwritable)?;
@@ -62,16 +65,26 @@ pub(super) async fn deletes(source: &Connection, revision: i64) -> Option<BTreeS
     if revision == 1 {
         return Some(keys);
     }
-    let (key, range_end) = (Bytes::from_static(&[0]), Bytes::from_static(&[0]));
+    let key = Bytes::from_static(&[0]);
+    let range_end = Bytes::from_static(&[0]);
     let request =
         pb::WatchCreateRequest { key, range_end, start_revision: revision, fragment: true, ..Default::default() };
-    let mut responses = timeout(EVENTS_WAIT_MAX, source.watch(request)).await.ok()?.ok()?;
+    let Ok(Ok(mut responses)) = timeout(EVENTS_WAIT_MAX, source.watch(request)).await else { return None };
     loop {
-        let response = timeout(EVENTS_WAIT_MAX, responses.message()).await.ok()?.ok()?.filter(|it| !it.canceled)?;
+        let Ok(Ok(Some(response))) = timeout(EVENTS_WAIT_MAX, responses.message()).await else { return None };
+        if response.canceled {
+            return None;
+        }
         // Only fragments divide a revision.
         let is_last = !response.events.is_empty() && !response.fragment;
-        let deleted = response.events.into_iter().filter(|it| it.r#type() == EventType::Delete).filter_map(|it| it.kv);
-        keys.extend(deleted.filter(|kv| kv.mod_revision == revision).map(|kv| Bytes::copy_from_slice(&kv.key)));
+        for event in response.events {
+            if event.r#type() == EventType::Delete
+                && let Some(kv) = event.kv
+                && kv.mod_revision == revision
+            {
+                keys.insert(Bytes::copy_from_slice(&kv.key));
+            }
+        }
         if is_last {
             return Some(keys);
         }
@@ -85,7 +98,8 @@ pub(super) async fn leases(
     draft: &mut Draft,
     progress: &Progress,
 ) -> Result<(), ImportError> {
-    let (mut done, total) = (0, ids.len() as u64);
+    let mut done = 0;
+    let total = ids.len() as u64;
     let mut leases = futures::stream::iter(ids.to_vec()).map(|id| source.lease(id)).buffered(LEASE_CALLS_MAX);
     while let Some(lease) = leases.try_next().await.map_err(source_error)? {
         // A lease that has ended meanwhile has no granted TTL. The loader replaces it if a key needs it.
@@ -105,13 +119,17 @@ pub(super) async fn keys(
     draft: &mut Draft,
     progress: &Progress,
 ) -> Result<(), ImportError> {
-    let (mut pages, mut read) = (Pages::new(source, revision), 0);
+    let mut pages = Pages::new(source, revision);
+    let mut read = 0;
     while let Some(page) = pages.next().await.map_err(source_error)? {
         read += page.len() as u64;
-        page.into_iter().try_for_each(|kv| draft.key(kv, pages.total(), progress))?;
+        for kv in page {
+            draft.key(kv, pages.total(), progress)?;
+        }
     }
-    match pages.total() {
-        total if read == total => Ok(()),
-        total => Err(ImportError::Source(format!("it counted {total} keys, but returned {read}"))),
+    let total = pages.total();
+    if read != total {
+        return Err(ImportError::Source(format!("it counted {total} keys, but returned {read}")));
     }
+    Ok(())
 }

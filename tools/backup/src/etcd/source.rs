@@ -35,8 +35,12 @@ impl Source {
         let malformed =
             || "the address of etcd must be one URL such as http://HOST:2379 or https://HOST:2379".to_owned();
         let uri: Uri = self.url.trim().parse().map_err(|_| malformed())?;
-        let authority = uri.authority().filter(|it| it.port().is_some() && !it.as_str().contains(['@', ',']));
-        let address = authority.filter(|_| matches!(uri.path(), "" | "/")).ok_or_else(malformed)?;
+        let address = uri.authority().ok_or_else(malformed)?;
+        let has_user_or_list = address.as_str().contains(['@', ',']);
+        let has_path = !matches!(uri.path(), "" | "/");
+        if address.port().is_none() || has_user_or_list || has_path {
+            return Err(malformed());
+        }
         match (uri.scheme_str(), &self.ca) {
             (Some("http"), Some(_)) => Err("certificates were given, but the URL of etcd is not https".to_owned()),
             (Some("https"), None) => Err("an https URL needs etcd's CA certificate; pass --from-cacert".to_owned()),
@@ -72,7 +76,8 @@ impl fmt::Debug for Source {
 
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     // A bundle that was concatenated from several files can have a byte order mark before each certificate.
-    match CertificateDer::pem_slice_iter(pem.replace('\u{feff}', "").as_bytes()).collect::<Result<Vec<_>, _>>() {
+    let pem = pem.replace('\u{feff}', "");
+    match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
         Ok(found) if found.is_empty() => Err("the file of the client certificate contains no PEM certificate".into()),
         found => found.map_err(|error| format!("the client certificate is invalid: {error}")),
     }

@@ -18,18 +18,26 @@ const ENDED: &str = "its last block lies beyond the end of its epoch";
 pub fn check_epochs(survivors: &mut [Survivor], trusted: Option<(&Genesis, &History)>) -> Result<(), RecoverError> {
     if let Some((genesis, known)) = trusted {
         for survivor in survivors.iter_mut() {
-            if survivor.salvage.as_ref().is_some_and(|it| it.genesis != *genesis || is_fork(&it.history, known)) {
+            let Some(salvage) = &survivor.salvage else { continue };
+            if salvage.genesis != *genesis || is_fork(&salvage.history, known) {
                 reject(survivor, CONTRADICTS);
             }
         }
     }
-    let proven = survivors.iter().filter_map(|it| it.salvage.as_ref()).map(|it| (&it.genesis, &it.history));
+
+    // Hold the remaining volumes against the longest history, whether a volume or the caller has it.
+    let salvages = survivors.iter().filter_map(|survivor| survivor.salvage.as_ref());
+    let proven = salvages.map(|salvage| (&salvage.genesis, &salvage.history));
     let longest = proven.chain(trusted).max_by_key(|(_, history)| history.newest().epoch());
     let Some((genesis, known)) = longest.map(|(genesis, known)| (genesis.clone(), known.clone())) else {
         return Ok(());
     };
     for survivor in survivors {
-        let Some(salvage) = survivor.salvage.as_ref().filter(|it| it.genesis == genesis) else { continue };
+        let Some(salvage) = &survivor.salvage else { continue };
+        // `plan` reports the volumes of another service.
+        if salvage.genesis != genesis {
+            continue;
+        }
         if is_fork(&salvage.history, &known) {
             return Err(RecoverError::Fork { path: survivor.report.path.clone() });
         }
@@ -49,7 +57,7 @@ pub fn check_report(report: &mut VolumeReport, genesis: &Genesis, known: &Histor
         return;
     }
     let voters = known.configuration(Epoch::new(report.epoch)).map(voter_ids);
-    let has_other_voters = voters.as_ref().is_some_and(|it| !report.voters.is_empty() && *it != report.voters);
+    let has_other_voters = voters.as_ref().is_some_and(|voters| !report.voters.is_empty() && *voters != report.voters);
     if report.genesis != genesis_id(genesis) || has_other_voters {
         *report = VolumeReport::unusable(report.path.clone(), CONTRADICTS.to_owned());
     } else if has_ended(known, report) {
@@ -58,13 +66,17 @@ pub fn check_report(report: &mut VolumeReport, genesis: &Genesis, known: &Histor
         adopt_voters(report, known);
     } else {
         let note = format!("epochs.json does not reach its epoch {}", report.epoch);
-        report.warning = Some(report.warning.take().into_iter().chain([note]).collect::<Vec<_>>().join("; "));
+        report.warning = match report.warning.take() {
+            Some(earlier) => Some(format!("{earlier}; {note}")),
+            None => Some(note),
+        };
     }
 }
 
 /// Makes the newest known voters those that can vouch for a snapshot.
 fn adopt_voters(report: &mut VolumeReport, known: &History) {
-    (report.epoch, report.voters) = (known.newest().epoch().get(), voter_ids(known.newest()));
+    report.epoch = known.newest().epoch().get();
+    report.voters = voter_ids(known.newest());
 }
 
 fn reject(survivor: &mut Survivor, cause: &str) {
@@ -72,11 +84,13 @@ fn reject(survivor: &mut Survivor, cause: &str) {
         Survivor { report: VolumeReport::unusable(survivor.report.path.clone(), cause.to_owned()), salvage: None };
 }
 
+/// Returns whether two histories differ in a change that both have.
 fn is_fork(one: &History, other: &History) -> bool {
     let mut pairs = one.changes_from(Epoch::FIRST).iter().zip(other.changes_from(Epoch::FIRST));
     pairs.any(|(one, other)| one.header != other.header)
 }
 
+/// Returns whether the volume claims an epoch that had ended at its height.
 fn has_ended(known: &History, report: &VolumeReport) -> bool {
     known.end_of(Epoch::new(report.epoch)).is_some_and(|end| report.height >= end.header.height.get())
 }

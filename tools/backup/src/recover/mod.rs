@@ -114,10 +114,13 @@ impl Survivor {
         let failed = |reason: String| RecoverError::Load { path: path.clone(), reason };
         let salvage = self.salvage.ok_or_else(|| failed(error.unwrap_or_default()))?;
         let machine = machine_of(&salvage.genesis).map_err(|error| failed(error.to_string()))?;
-        let replay = thread::Builder::new()
-            .stack_size(STACK_BYTES)
-            .spawn(move || salvage.replay(machine, Some(&crate::scratch())));
-        let replayed = replay.map_err(|error| failed(error.to_string()))?.join();
-        replayed.unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map_err(|error| failed(error.to_string()))
+
+        let builder = thread::Builder::new().stack_size(STACK_BYTES);
+        let spawned = builder.spawn(move || salvage.replay(machine, Some(&crate::scratch())));
+        let replay = spawned.map_err(|error| failed(error.to_string()))?;
+        match replay.join() {
+            Ok(replayed) => replayed.map_err(|error| failed(error.to_string())),
+            Err(panic) => std::panic::resume_unwind(panic),
+        }
     }
 }

@@ -64,8 +64,10 @@ impl Entry {
             Some(path) => File::open(path)?.read_exact_at(buf, offset)?,
             None => buf.fill(0),
         }
+        // Lay the part of each write that falls into the range over the file's bytes.
         for (at, bytes) in &self.writes {
-            let (from, to) = (offset.max(*at), end.min(at + bytes.len() as u64));
+            let from = offset.max(*at);
+            let to = end.min(at + bytes.len() as u64);
             if from < to {
                 let written = &bytes[(from - at) as usize..(to - at) as usize];
                 buf[(from - offset) as usize..][..written.len()].copy_from_slice(written);
@@ -108,7 +110,10 @@ impl Disk for Overlay {
     }
 
     fn file_id(&self, name: &str) -> io::Result<Option<FileId>> {
-        self.with(name, |entry| entry.path.as_deref().map_or(Ok(None), FileId::of))
+        self.with(name, |entry| match &entry.path {
+            Some(path) => FileId::of(path),
+            None => Ok(None),
+        })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

@@ -28,8 +28,10 @@ pub fn plan(volumes: &[VolumeReport]) -> Result<Plan, RecoverError> {
     let Some((index, chosen)) = usable().rev().max_by_key(|(_, volume)| rank(volumes, volume)) else {
         return Err(RecoverError::NoUsableVolume { reasons: lines(volumes.iter().map(describe)) });
     };
-    if usable().any(|(_, volume)| (&volume.service, &volume.genesis) != (&chosen.service, &chosen.genesis)) {
-        let service = |it: &VolumeReport| format!("  {}: service {}, genesis {}", it.path, it.service, it.genesis);
+    if usable().any(|(_, volume)| volume.service != chosen.service || volume.genesis != chosen.genesis) {
+        let service = |volume: &VolumeReport| {
+            format!("  {}: service {}, genesis {}", volume.path, volume.service, volume.genesis)
+        };
         return Err(RecoverError::DifferentServices { services: lines(usable().map(|(_, volume)| service(volume))) });
     }
 
@@ -37,10 +39,11 @@ pub fn plan(volumes: &[VolumeReport]) -> Result<Plan, RecoverError> {
     text.extend(volumes.iter().map(describe));
     text.extend([String::new(), format!("The most advanced volume is {}, with block {}.", chosen.path, chosen.block)]);
     let is_complete = !chosen.is_byzantine() && meets_every_quorum(volumes, chosen);
-    text.extend(match chosen.is_byzantine() {
-        true => byzantine_losses(volumes, chosen),
-        false => crash_losses(volumes, chosen, is_complete),
-    });
+    if chosen.is_byzantine() {
+        text.extend(byzantine_losses(volumes, chosen));
+    } else {
+        text.extend(crash_losses(volumes, chosen, is_complete));
+    }
     text.extend(
         [
             "",
@@ -57,15 +60,22 @@ pub fn plan(volumes: &[VolumeReport]) -> Result<Plan, RecoverError> {
 fn rank(volumes: &[VolumeReport], volume: &VolumeReport) -> impl Ord + use<> {
     let view = if volume.is_byzantine() { (0, 0) } else { (volume.view_round, volume.view_leader) };
     let is_proven = !volume.is_byzantine() || volume.snapshot.is_none() || holders(volumes, volume) > liars(volumes);
-    (is_proven, view, volume.height, volume.warning.is_none(), volume.snapshot.is_none())
+    let is_undamaged = volume.warning.is_none();
+    let starts_at_genesis = volume.snapshot.is_none();
+    (is_proven, view, volume.height, is_undamaged, starts_at_genesis)
 }
 
 /// Returns how many voters of the newest proven epoch hold the snapshot on which `volume` rests.
 fn holders(volumes: &[VolumeReport], volume: &VolumeReport) -> usize {
     let Some(snapshot) = &volume.snapshot else { return 0 };
-    let newest = volumes.iter().max_by_key(|it| (!it.voters.is_empty(), it.epoch, it.voters.len())).unwrap_or(volume);
-    let holders = volumes.iter().filter(|other| other.snapshots.contains(snapshot) || *other == volume);
-    holders.map(|other| &other.replica).filter(|replica| newest.voters.contains(replica)).collect::<BTreeSet<_>>().len()
+    let has_proven_voters = |other: &VolumeReport| !other.voters.is_empty();
+    let newest = volumes.iter().max_by_key(|other| (has_proven_voters(other), other.epoch, other.voters.len()));
+    let voters = &newest.unwrap_or(volume).voters;
+
+    let holding = volumes.iter().filter(|other| other.snapshots.contains(snapshot) || *other == volume);
+    // Two copies of one replica's volume count once.
+    let replicas: BTreeSet<&String> = holding.map(|other| &other.replica).collect();
+    replicas.into_iter().filter(|replica| voters.contains(replica)).count()
 }
 
 /// Returns the number of replicas that may lie. A faulty volume cannot lower it by showing an old membership.
@@ -86,12 +96,17 @@ fn describe(volume: &VolumeReport) -> String {
 /// Returns how many of these voters have a volume that holds all that they acknowledged.
 fn intact(volumes: &[VolumeReport], voters: &[String]) -> usize {
     let is_intact = |volume: &&VolumeReport| volume.error.is_none() && volume.warning.is_none();
-    voters.iter().filter(|voter| volumes.iter().filter(is_intact).any(|volume| volume.replica == **voter)).count()
+    let has_intact_volume = |voter: &&String| volumes.iter().filter(is_intact).any(|volume| volume.replica == **voter);
+    voters.iter().filter(has_intact_volume).count()
 }
 
 /// Returns whether the other voters were too few to commit a block without one of the intact volumes.
 fn meets_every_quorum(volumes: &[VolumeReport], chosen: &VolumeReport) -> bool {
-    let meets = |voters: &[String]| voters.len() - intact(volumes, voters) < FaultModel::Crash.quorum(voters.len());
+    let meets = |voters: &[String]| {
+        let lost = voters.len() - intact(volumes, voters);
+        lost < FaultModel::Crash.quorum(voters.len())
+    };
+    // If the last membership change may be uncommitted, the previous voters may have committed blocks too.
     !chosen.voters.is_empty() && meets(&chosen.voters) && meets(&chosen.previous_voters)
 }
 
@@ -127,17 +142,19 @@ fn byzantine_losses(volumes: &[VolumeReport], chosen: &VolumeReport) -> Vec<Stri
         return text;
     };
     let height = snapshot.split(':').next().unwrap_or_default();
-    let (found, liars) = (holders(volumes, chosen), liars(volumes));
+    let found = holders(volumes, chosen);
+    let liars = liars(volumes);
     text.push(format!("Certificates prove only the blocks above the snapshot at height {height}."));
-    text.push(match found > liars {
-        true => {
-            format!("The volumes of {found} voters hold that snapshot, so at least one correct replica computed it.")
-        }
-        false => format!(
+    if found > liars {
+        text.push(format!(
+            "The volumes of {found} voters hold that snapshot, so at least one correct replica computed it."
+        ));
+    } else {
+        text.push(format!(
             "Nothing proves that snapshot: a faulty replica could have forged it, unless {} voters' volumes hold it.",
             liars + 1
-        ),
-    });
+        ));
+    }
     text
 }
 
@@ -147,7 +164,9 @@ fn may_be_lost(chosen: &VolumeReport) -> String {
 
 /// Joins lines and escapes their control characters, because paths and reports are not ours.
 fn lines(lines: impl Iterator<Item = String>) -> String {
-    let escape = |it: char| if it.is_control() { it.escape_default().to_string() } else { it.to_string() };
+    let escape = |character: char| {
+        if character.is_control() { character.escape_default().to_string() } else { character.to_string() }
+    };
     lines.map(|line| line.chars().map(escape).collect()).collect::<Vec<String>>().join("\n")
 }
 

@@ -72,13 +72,19 @@ impl VolumeReport {
     }
 
     pub(super) fn of(path: String, salvage: &Salvage<impl Disk>) -> Self {
-        let (genesis, head) = (&salvage.genesis, salvage.head());
+        let genesis = &salvage.genesis;
+        let head = salvage.head();
         let is_byzantine = genesis.fault_model == FaultModel::Byzantine;
         let name = |snapshot: &SnapshotRef| format!("{}:{}", snapshot.block.height, short(snapshot.manifest));
-        let listed = salvage.snapshots.iter().rev().take(if is_byzantine { SNAPSHOTS_LISTED } else { 0 });
+        let listed_max = if is_byzantine { SNAPSHOTS_LISTED } else { 0 };
+        let listed = salvage.snapshots.iter().rev().take(listed_max);
         let caveats: Vec<String> = salvage.caveats.iter().map(ToString::to_string).collect();
-        let time =
-            i64::try_from(salvage.log_time().as_millis()).ok().and_then(|it| Timestamp::from_millisecond(it).ok());
+        let millis = i64::try_from(salvage.log_time().as_millis()).ok();
+        let time = millis.and_then(|millis| Timestamp::from_millisecond(millis).ok());
+        let previous_voters = match salvage.previous_configuration() {
+            Some(previous) if !is_byzantine => voter_ids(previous),
+            _ => Vec::new(),
+        };
         VolumeReport {
             path,
             service: genesis.service.to_string(),
@@ -88,11 +94,7 @@ impl VolumeReport {
             fault_model: if is_byzantine { "Byzantine" } else { "Crash" }.to_owned(),
             epoch: salvage.configuration().epoch().get(),
             voters: if salvage.has_proven_members { voter_ids(salvage.configuration()) } else { Vec::new() },
-            previous_voters: salvage
-                .previous_configuration()
-                .filter(|_| !is_byzantine)
-                .map(voter_ids)
-                .unwrap_or_default(),
+            previous_voters,
             view_round: head.view.round,
             view_leader: head.view.leader.get(),
             height: head.height.get(),

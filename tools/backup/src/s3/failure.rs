@@ -67,7 +67,8 @@ pub(super) struct Refusal<'a> {
 
 impl<'a> Refusal<'a> {
     pub fn new(method: &'a Method, status: StatusCode, headers: &'a HeaderMap, body: &'a str) -> Self {
-        let (code, summary) = (element(body, "Code").unwrap_or_default(), summary(&status.to_string(), body));
+        let code = element(body, "Code").unwrap_or_default();
+        let summary = summary(&status.to_string(), body);
         Refusal { method, status, headers, body, code, summary }
     }
 
@@ -81,7 +82,10 @@ impl<'a> Refusal<'a> {
             return Some(Failure::Final(format!("{advice}: {}", self.summary)));
         }
         let is_denied = matches!(self.status.as_u16(), 401 | 403) || self.is_expiry() || INVALID.contains(&&*self.code);
-        is_denied.then(|| Failure::Denied { advice: self.permission(settings), cause: self.summary.clone() })
+        if !is_denied {
+            return None;
+        }
+        Some(Failure::Denied { advice: self.permission(settings), cause: self.summary.clone() })
     }
 
     /// Returns true if the code or the message has one of these lower-case phrases. Providers agree on few codes.
@@ -90,68 +94,76 @@ impl<'a> Refusal<'a> {
         phrases.iter().any(|phrase| summary.contains(phrase))
     }
 
+    /// Returns advice if the response says that the bucket is in another region or at another endpoint.
     fn wrong_address(&self, settings: &Settings) -> Option<String> {
-        let header = |name| self.headers.get(name)?.to_str().ok();
         let is_redirect = self.status.is_redirection() && self.status != StatusCode::NOT_MODIFIED;
-        if !(is_redirect
-            || (self.status == StatusCode::BAD_REQUEST && self.mentions(&["region"]) && !self.is_about_keys()))
-        {
+        let is_about_region =
+            self.status == StatusCode::BAD_REQUEST && self.mentions(&["region"]) && !self.is_about_keys();
+        if !is_redirect && !is_about_region {
             return None;
         }
+
+        let header = |name| self.headers.get(name)?.to_str().ok();
         let region = header("x-amz-bucket-region").map(str::to_owned).or_else(|| element(self.body, "Region"));
-        let target = header(LOCATION.as_str()).and_then(|url| url.split('?').next()).map(str::to_owned);
-        Some(
-            match (
-                region.filter(|it| !it.is_empty() && *it != settings.region),
-                target.or_else(|| element(self.body, "Endpoint")),
-            ) {
-                (Some(region), _) => {
-                    format!("the bucket is in the region {region}, not {}; set AWS_REGION", settings.region)
-                }
-                (None, Some(target)) => format!("the server redirects to {target}; set AWS_ENDPOINT_URL"),
-                (None, None) => format!(
-                    "the bucket is not in the region {}; check AWS_REGION and AWS_ENDPOINT_URL",
-                    settings.region
-                ),
-            },
-        )
+        if let Some(region) = region
+            && !region.is_empty()
+            && region != settings.region
+        {
+            return Some(format!("the bucket is in the region {region}, not {}; set AWS_REGION", settings.region));
+        }
+        let location = header(LOCATION.as_str()).and_then(|url| url.split('?').next()).map(str::to_owned);
+        if let Some(target) = location.or_else(|| element(self.body, "Endpoint")) {
+            return Some(format!("the server redirects to {target}; set AWS_ENDPOINT_URL"));
+        }
+        Some(format!("the bucket is not in the region {}; check AWS_REGION and AWS_ENDPOINT_URL", settings.region))
     }
 
+    /// Returns whether the error comes from the service that holds the encryption keys.
     fn is_about_keys(&self) -> bool {
         self.code.to_lowercase().starts_with("kms")
     }
 
+    /// Returns advice if the response points to a setting of this process or of the bucket.
     fn wrong_setting(&self, settings: &Settings) -> Option<&'static str> {
         let is_final = self.status.is_client_error() || self.status == StatusCode::NOT_IMPLEMENTED;
-        // A denial quotes the names of the role and the object, which may contain any word.
-        let is_telling = self.code != "AccessDenied" && !self.code.starts_with("NoSuch");
-        let (is_put, is_delete) = (self.method == Method::PUT, self.method == Method::DELETE);
-        Some(match self.code.as_str() {
-            _ if !is_final || self.status == StatusCode::TOO_MANY_REQUESTS || self.mentions(&["throttl"]) => {
-                return None;
-            }
-            "RequestTimeTooSkewed" => "the clock of this machine differs from the store's",
+        if !is_final || self.status == StatusCode::TOO_MANY_REQUESTS || self.mentions(&["throttl"]) {
+            return None;
+        }
+        match self.code.as_str() {
+            "RequestTimeTooSkewed" => return Some("the clock of this machine differs from the store's"),
             "SecondLevelDomainForbidden" | "PathStyleDomainForbidden" | "VirtualHostDomainRequired" => {
-                "the server needs the bucket in the host name; set LOCKSTEP_S3_VIRTUAL_HOSTED=true"
+                return Some("the server needs the bucket in the host name; set LOCKSTEP_S3_VIRTUAL_HOSTED=true");
             }
-            _ if self.is_about_keys() => "the store cannot use the encryption key; check it and LOCKSTEP_S3_KMS_KEY_ID",
-            _ if is_put && is_telling && self.mentions(&["encrypt", "kms"]) => match settings.encryption.is_empty() {
-                true => "the bucket needs an encryption header; set LOCKSTEP_S3_ENCRYPTION",
-                false => "the store does not accept this encryption; check LOCKSTEP_S3_ENCRYPTION",
-            },
-            _ if (is_put || is_delete)
-                && (self.mentions(&["object lock", "worm protected"])
-                    || (is_telling && self.mentions(&["retention", "objectlocked"]))) =>
-            {
-                "a retention rule protects the object; use a bucket that locks versions, as S3 Object Lock does"
+            _ => {}
+        }
+        if self.is_about_keys() {
+            return Some("the store cannot use the encryption key; check it and LOCKSTEP_S3_KMS_KEY_ID");
+        }
+
+        // A denial quotes the names of the role and the object, which may contain any word.
+        let may_quote_names = self.code == "AccessDenied" || self.code.starts_with("NoSuch");
+        let is_put = self.method == Method::PUT;
+        let is_delete = self.method == Method::DELETE;
+        if is_put && !may_quote_names && self.mentions(&["encrypt", "kms"]) {
+            if settings.encryption.is_empty() {
+                return Some("the bucket needs an encryption header; set LOCKSTEP_S3_ENCRYPTION");
             }
-            _ => return None,
-        })
+            return Some("the store does not accept this encryption; check LOCKSTEP_S3_ENCRYPTION");
+        }
+        let is_about_retention = self.mentions(&["object lock", "worm protected"])
+            || (!may_quote_names && self.mentions(&["retention", "objectlocked"]));
+        if (is_put || is_delete) && is_about_retention {
+            return Some(
+                "a retention rule protects the object; use a bucket that locks versions, as S3 Object Lock does",
+            );
+        }
+        None
     }
 
     /// Returns what to check. A store does not say which condition of a policy has failed.
     fn permission(&self, settings: &Settings) -> &'static str {
-        let (is_policy, is_put) = (self.code == "AccessDenied", self.method == Method::PUT);
+        let is_policy = self.code == "AccessDenied";
+        let is_put = self.method == Method::PUT;
         match &settings.credentials {
             _ if is_policy && self.mentions(&["perform: kms:"]) => "check the policy of the encryption key",
             _ if is_policy && is_put && settings.encryption.is_empty() => {

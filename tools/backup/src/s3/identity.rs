@@ -52,24 +52,31 @@ impl Identity {
     /// Fails if the token is unreadable. This sends no request.
     pub fn new(endpoint: Url, role: String, session_name: String, token_file: String) -> Result<Self, String> {
         let identity = Identity { endpoint, role, session_name, token_file, session: Mutex::default() };
-        identity.token().map(|_| identity)
+        identity.token()?;
+        Ok(identity)
     }
 
     /// Returns valid credentials.
     pub async fn credential(&self, client: &reqwest::Client) -> Result<Arc<AwsCredential>, Failure> {
         let mut current = self.session.lock().await;
-        if let Some(session) = current.as_ref().filter(|session| SystemTime::now() < session.renewal) {
+        if let Some(session) = current.as_ref()
+            && SystemTime::now() < session.renewal
+        {
             return Ok(Arc::clone(&session.credential));
         }
-        let (exchanged, now) = (self.exchange(client).await, SystemTime::now());
-        match (exchanged, current.as_mut().filter(|session| now < session.expiry)) {
-            (Ok(session), _) => Ok(Arc::clone(&current.insert(session).credential)),
-            (Err(error), Some(session)) => {
+        let error = match self.exchange(client).await {
+            Ok(session) => return Ok(Arc::clone(&current.insert(session).credential)),
+            Err(error) => error,
+        };
+
+        let now = SystemTime::now();
+        match current.as_mut() {
+            Some(session) if now < session.expiry => {
                 tracing::warn!(%error, "failed to renew the credentials, which are still valid");
                 session.renewal = session.expiry.min(now + RENEWAL_PAUSE);
                 Ok(Arc::clone(&session.credential))
             }
-            (Err(error), None) => Err(error),
+            _ => Err(error),
         }
     }
 
@@ -83,12 +90,16 @@ impl Identity {
         let unusable =
             |cause: &str| format!("failed to read {} (AWS_WEB_IDENTITY_TOKEN_FILE): {cause}", self.token_file);
         let mut bytes = Vec::new();
-        let read =
-            File::open(&self.token_file).and_then(|it| it.take(TOKEN_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
-        if read.map_err(|error| unusable(&error.to_string()))? > TOKEN_BYTES_MAX {
+        // One byte beyond the limit shows that the file is too large.
+        let limit = TOKEN_BYTES_MAX as u64 + 1;
+        let read = File::open(&self.token_file).and_then(|file| file.take(limit).read_to_end(&mut bytes));
+        let length = read.map_err(|error| unusable(&error.to_string()))?;
+        if length > TOKEN_BYTES_MAX {
             return Err(unusable(&format!("it has more than {TOKEN_BYTES_MAX} bytes")));
         }
-        let token = encoding_rs::UTF_8.decode(&bytes).0.trim().to_owned();
+        // This decoder follows a byte order mark, and removes it.
+        let (text, _, _) = encoding_rs::UTF_8.decode(&bytes);
+        let token = text.trim().to_owned();
         if is_word(&token) { Ok(token) } else { Err(unusable("it must contain one token and nothing else")) }
     }
 
@@ -103,17 +114,20 @@ impl Identity {
             let response = tokio::time::timeout(EXCHANGE_TIMEOUT, self.call(client, &token)).await;
             let response = response.unwrap_or_else(|_| Err(format!("no response within {EXCHANGE_TIMEOUT:?}")));
             let (status, body) = response.map_err(|cause| Failure::Transient(failed(&cause)))?;
-            if attempt == INVALID_TOKEN_ATTEMPTS || element(&body, "Code").as_deref() != Some("InvalidIdentityToken") {
+            let is_invalid_token = element(&body, "Code").as_deref() == Some("InvalidIdentityToken");
+            if attempt == INVALID_TOKEN_ATTEMPTS || !is_invalid_token {
                 break (status, body);
             }
             tokio::time::sleep(INVALID_TOKEN_PAUSE * attempt).await;
             attempt += 1;
         };
+
         if status.is_success() {
             return Session::parse(&body).map_err(|cause| Failure::Final(failed(&cause)));
         }
         let cause = summary(&status.to_string(), &body);
-        Err(match advice(status, &element(&body, "Code").unwrap_or_default()) {
+        let code = element(&body, "Code").unwrap_or_default();
+        Err(match advice(status, &code) {
             Some(advice) => Failure::Final(failed(&format!("{advice}: {cause}"))),
             None => Failure::Transient(failed(&cause)),
         })
@@ -133,14 +147,18 @@ impl Identity {
         *request.uri_mut() = self.endpoint.as_str().parse().map_err(|error| no_response(&error))?;
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
         let response = client.call(request).await.map_err(|error| no_response(&error))?;
-        Ok((response.status(), document(response.into_body()).await.map_err(|error| no_response(&error))?))
+        let status = response.status();
+        let body = document(response.into_body()).await.map_err(|error| no_response(&error))?;
+        Ok((status, body))
     }
 }
 
 /// Returns what to check after an error response, unless a retry may succeed.
 fn advice(status: StatusCode, code: &str) -> Option<&'static str> {
+    if status.is_server_error() || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS) {
+        return None;
+    }
     Some(match code {
-        _ if status.is_server_error() || matches!(status.as_u16(), 408 | 429) => return None,
         "Throttling" | "RequestLimitExceeded" | "IDPCommunicationError" => return None,
         "AccessDenied" => {
             "check that the role exists, and that its trust policy accepts the token's subject and audience"
@@ -158,7 +176,9 @@ impl Session {
             let missing = || format!("the response has no valid {name}; check AWS_ENDPOINT_URL_STS");
             element(response, name).filter(|text| is_word(text)).ok_or_else(missing)
         };
-        let (key_id, secret_key, token) = (field("AccessKeyId")?, field("SecretAccessKey")?, field("SessionToken")?);
+        let key_id = field("AccessKeyId")?;
+        let secret_key = field("SecretAccessKey")?;
+        let token = field("SessionToken")?;
         let expiry: jiff::Timestamp =
             field("Expiration")?.parse().map_err(|_| "the response has an Expiration that is not a time")?;
         let now = SystemTime::now();

@@ -26,12 +26,14 @@ impl Lock {
     pub(super) fn of(response: &HttpResponse) -> Option<Self> {
         let header = |name| response.headers().get(name)?.to_str().ok();
         let is_compliance = header("x-amz-object-lock-mode")?.eq_ignore_ascii_case("compliance");
-        Some(Lock { is_compliance, until: header("x-amz-object-lock-retain-until-date")?.parse().ok()? })
+        let until = header("x-amz-object-lock-retain-until-date")?.parse().ok()?;
+        Some(Lock { is_compliance, until })
     }
 
     /// Turns the put of an object into the request that gives it this lock.
     pub(super) fn rewrite(self, put: &mut HttpRequest) {
-        let (mode, until) = (if self.is_compliance { "COMPLIANCE" } else { "GOVERNANCE" }, self.until);
+        let mode = if self.is_compliance { "COMPLIANCE" } else { "GOVERNANCE" };
+        let until = self.until;
         let document = format!(
             "<Retention xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
              <Mode>{mode}</Mode><RetainUntilDate>{until}</RetainUntilDate></Retention>"

@@ -39,7 +39,8 @@ const RETRIES: usize = 6;
 /// Creates the client of a bucket, and a flag that is set once a deletion has left a version behind. This sends no
 /// request.
 pub(crate) fn connect(bucket: &str, environment: Environment<'_>) -> Result<(AmazonS3, Arc<AtomicBool>), String> {
-    let (settings, keeps_versions) = (Settings::read(bucket, environment)?, Arc::default());
+    let settings = Settings::read(bucket, environment)?;
+    let keeps_versions = Arc::default();
     let unused = AwsCredential { key_id: String::new(), secret_key: String::new(), token: None };
     let builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
@@ -52,5 +53,6 @@ pub(crate) fn connect(bucket: &str, environment: Environment<'_>) -> Result<(Ama
         .with_disable_bulk_delete(true)
         .with_retry(RetryConfig { max_retries: RETRIES, retry_timeout: REQUEST_TIMEOUT, ..RetryConfig::default() })
         .with_http_connector(Transport::new(settings, Arc::clone(&keeps_versions))?);
-    Ok((builder.build().map_err(|error| crate::store::describe(&error))?, keeps_versions))
+    let client = builder.build().map_err(|error| crate::store::describe(&error))?;
+    Ok((client, keeps_versions))
 }

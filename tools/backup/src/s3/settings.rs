@@ -52,8 +52,8 @@ impl Settings {
             return Err(format!("{bucket:?} is not a valid bucket name; expected s3://BUCKET/PREFIX"));
         }
         let variables = Variables(environment);
-        let keys =
-            if variables.flag("LOCKSTEP_S3_WORKLOAD_IDENTITY")? == Some(true) { None } else { Some(variables.keys()?) };
+        let uses_role = variables.flag("LOCKSTEP_S3_WORKLOAD_IDENTITY")? == Some(true);
+        let keys = if uses_role { None } else { Some(variables.keys()?) };
         let endpoint = variables.url("AWS_ENDPOINT_URL")?;
         let region = match variables.word("AWS_REGION")? {
             Some(region) if is_plain(&region) => region,
@@ -63,12 +63,19 @@ impl Settings {
         };
         let credentials = match keys {
             Some(keys) => Credentials::Keys(keys.into()),
-            None => Credentials::Role(variables.identity(endpoint.is_none().then_some(&region))?.into()),
+            None => {
+                let amazon_region = if endpoint.is_none() { Some(region.as_str()) } else { None };
+                Credentials::Role(variables.identity(amazon_region)?.into())
+            }
         };
         let is_virtual_hosted = variables.flag("LOCKSTEP_S3_VIRTUAL_HOSTED")? == Some(true);
-        let endpoint = endpoint.map_or_else(|| amazon("s3", &region), Ok)?;
+        let endpoint = match endpoint {
+            Some(endpoint) => endpoint,
+            None => amazon("s3", &region)?,
+        };
         let bucket_url = bucket_url(endpoint, bucket, is_virtual_hosted)?;
-        let (encryption, tls) = (variables.encryption()?, variables.trust()?.into_builder().with_no_client_auth());
+        let encryption = variables.encryption()?;
+        let tls = variables.trust()?.into_builder().with_no_client_auth();
         Ok(Settings { bucket_url, is_virtual_hosted, region, credentials, encryption, tls })
     }
 }
@@ -84,7 +91,8 @@ impl Variables<'_> {
         };
         let required =
             |name| self.word(name)?.ok_or_else(|| format!("an S3 store needs credentials: set {name}{or_role}"));
-        let (key_id, secret_key) = (required("AWS_ACCESS_KEY_ID")?, required("AWS_SECRET_ACCESS_KEY")?);
+        let key_id = required("AWS_ACCESS_KEY_ID")?;
+        let secret_key = required("AWS_SECRET_ACCESS_KEY")?;
         Ok(AwsCredential { key_id, secret_key, token: self.word("AWS_SESSION_TOKEN")? })
     }
 
@@ -105,7 +113,8 @@ impl Variables<'_> {
     }
 
     fn encryption(&self) -> Result<HeaderMap, String> {
-        let (algorithm, key) = (self.word("LOCKSTEP_S3_ENCRYPTION")?, self.word("LOCKSTEP_S3_KMS_KEY_ID")?);
+        let algorithm = self.word("LOCKSTEP_S3_ENCRYPTION")?;
+        let key = self.word("LOCKSTEP_S3_KMS_KEY_ID")?;
         let bucket_key = self.flag("LOCKSTEP_S3_BUCKET_KEY")?.map(|is_enabled| is_enabled.to_string());
         match algorithm.as_deref() {
             Some("aws:kms") => {}
@@ -134,7 +143,8 @@ impl Variables<'_> {
         let Some(file) = self.path(CA_FILE) else { return Ok(ServerTrust::system()) };
         let unusable = |cause: String| format!("failed to read {file} ({CA_FILE}): {cause}");
         let pem = std::fs::read(&file).map_err(|error| unusable(error.to_string()))?;
-        Ok(ServerTrust::from_pem("the file", &pem).map_err(|error| unusable(error.to_string()))?.and_system())
+        let trust = ServerTrust::from_pem("the file", &pem).map_err(|error| unusable(error.to_string()))?;
+        Ok(trust.and_system())
     }
 
     fn path(&self, name: &str) -> Option<String> {
@@ -151,12 +161,12 @@ impl Variables<'_> {
     }
 
     fn flag(&self, name: &str) -> Result<Option<bool>, String> {
-        let parse = |word: String| match word.to_ascii_lowercase().as_str() {
-            "true" | "1" => Ok(true),
-            "false" | "0" => Ok(false),
+        let Some(word) = self.word(name)? else { return Ok(None) };
+        match word.to_ascii_lowercase().as_str() {
+            "true" | "1" => Ok(Some(true)),
+            "false" | "0" => Ok(Some(false)),
             _ => Err(format!("{name} is {word:?}; expected true or false")),
-        };
-        self.word(name)?.map(parse).transpose()
+        }
     }
 
     fn url(&self, name: &str) -> Result<Option<Url>, String> {
@@ -165,9 +175,12 @@ impl Variables<'_> {
             let has_extras = url.query().is_some() || url.fragment().is_some() || url.authority().contains('@');
             matches!(url.scheme(), "http" | "https") && url.host_str().is_some_and(is_host) && !has_extras
         };
-        // The value is not quoted, because it may contain a password.
-        let invalid = || format!("{name} is not of the form https://HOST[:PORT] or http://HOST[:PORT]");
-        self.word(name)?.map(|text| Url::parse(&text).ok().filter(is_valid).ok_or_else(invalid)).transpose()
+        let Some(text) = self.word(name)? else { return Ok(None) };
+        match Url::parse(&text) {
+            Ok(url) if is_valid(&url) => Ok(Some(url)),
+            // The value is not quoted, because it may contain a password.
+            _ => Err(format!("{name} is not of the form https://HOST[:PORT] or http://HOST[:PORT]")),
+        }
     }
 }
 
@@ -185,8 +198,10 @@ fn bucket_url(mut endpoint: Url, bucket: &str, is_virtual_hosted: bool) -> Resul
     }
 }
 
+/// Returns the endpoint of a service of AWS in a region.
 fn amazon(service: &str, region: &str) -> Result<Url, String> {
-    let domain = DOMAINS.iter().find(|(prefix, _)| region.starts_with(prefix)).map_or("amazonaws.com", |it| it.1);
+    let partition = DOMAINS.iter().find(|(prefix, _)| region.starts_with(prefix));
+    let domain = partition.map_or("amazonaws.com", |&(_, domain)| domain);
     Url::parse(&format!("https://{service}.{region}.{domain}")).map_err(|_| not_a_region(region))
 }
 

@@ -63,7 +63,7 @@ impl Transport {
     }
 
     /// Turns an error response into a [`Failure`], unless `object_store` should handle it.
-    async fn judge(&self, method: &Method, response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    async fn check_refusal(&self, method: &Method, response: HttpResponse) -> Result<HttpResponse, HttpError> {
         let (head, body) = response.into_parts();
         let body = document(body).await?;
         let refusal = Refusal::new(method, head.status, &head.headers, &body);
@@ -94,7 +94,8 @@ async fn check_listing(response: HttpResponse) -> Result<HttpResponse, HttpError
 #[async_trait::async_trait]
 impl HttpService for Transport {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (method, url) = (request.method().clone(), request.uri().to_string());
+        let method = request.method().clone();
+        let url = request.uri().to_string();
         let Some(rest) = url.strip_prefix(&self.settings.bucket_url).filter(|rest| rest.starts_with(['/', '?'])) else {
             return Err(Failure::Final(format!("{url} is outside the bucket")).into());
         };
@@ -104,10 +105,13 @@ impl HttpService for Transport {
             None if method == Method::PUT => request.headers_mut().extend(self.settings.encryption.clone()),
             None => {}
         }
-        let mut response = self.client.call(self.sign(request).await?).await.map_err(handshake_failure)?;
+
+        let signed = self.sign(request).await?;
+        let mut response = self.client.call(signed).await.map_err(handshake_failure)?;
         if !response.status().is_success() {
-            return self.judge(&method, response).await;
+            return self.check_refusal(&method, response).await;
         }
+
         if response.headers().get("x-amz-delete-marker").is_some_and(|value| value == "true") {
             self.keeps_versions.store(true, Ordering::Relaxed);
         }
