@@ -39,10 +39,10 @@ struct Pool {
 }
 
 /// The reason why an exchange brought no response.
-pub enum Broken {
+pub enum ExchangeError {
     /// Another attempt may bring one.
-    Temporarily(Setback),
-    ForGood(Setback),
+    Transient(Setback),
+    Permanent(Setback),
 }
 
 impl Connections {
@@ -55,29 +55,37 @@ impl Connections {
     }
 
     /// Notes that the present connections may lead to the wrong address.
-    pub async fn suspect(&self) {
+    pub async fn note_failure(&self) {
         self.pool.lock().await.has_failed = true;
     }
 
+    /// Returns the pool's client, and first replaces the pool if it is too old.
     async fn client(&self) -> Client {
         let mut pool = self.pool.lock().await;
-        if pool.created.elapsed() >= if pool.has_failed { FAILED_POOL_AGE_MAX } else { POOL_AGE_MAX } {
-            let (tls, connect_timeout) = (Arc::clone(&self.tls), self.connect_timeout);
-            let fresh =
-                spawn_blocking(move || client(tls.as_ref().as_ref(), connect_timeout)).await.ok().and_then(Result::ok);
-            *pool = Pool { client: fresh.unwrap_or(pool.client.clone()), created: Instant::now(), has_failed: false };
+        let age_max = if pool.has_failed { FAILED_POOL_AGE_MAX } else { POOL_AGE_MAX };
+        if pool.created.elapsed() >= age_max {
+            let tls = Arc::clone(&self.tls);
+            let connect_timeout = self.connect_timeout;
+            let built = spawn_blocking(move || client(tls.as_ref().as_ref(), connect_timeout)).await;
+            // If no new client can be built, the old one serves for another period.
+            if let Ok(Ok(fresh)) = built {
+                pool.client = fresh;
+            }
+            pool.created = Instant::now();
+            pool.has_failed = false;
         }
         pool.client.clone()
     }
 
     /// Sends a request, unless the deadline has passed. A body that is too large is cut off somewhere above the limit.
-    pub async fn exchange(&self, request: Request, deadline: Instant) -> Result<HttpResponse, Broken> {
+    pub async fn exchange(&self, request: Request, deadline: Instant) -> Result<HttpResponse, ExchangeError> {
         let client = self.client().await;
-        let Some(time) = deadline.checked_duration_since(Instant::now()) else {
-            return Err(Broken::Temporarily(Setback::new("no time was left for the request", false)));
+        let Some(time_left) = deadline.checked_duration_since(Instant::now()) else {
+            return Err(ExchangeError::Transient(Setback::new("no time was left for the request", false)));
         };
         let exchange = async {
-            let (mut response, mut body) = (client.execute(request).await?, Vec::new());
+            let mut response = client.execute(request).await?;
+            let mut body = Vec::new();
             while body.len() <= BODY_BYTES_MAX
                 && let Some(chunk) = response.chunk().await?
             {
@@ -89,13 +97,10 @@ impl Connections {
             Ok(HttpResponse::new(response.status().as_u16(), headers.collect(), body))
         };
         match timeout_at(deadline.into(), exchange).await {
-            Ok(result) => result.map_err(|error: reqwest::Error| judge(&error.without_url())),
+            Ok(result) => result.map_err(|error: reqwest::Error| classify(&error.without_url())),
             Err(_) => {
-                let cause = format!(
-                    "no answer within {:?}",
-                    Duration::from_millis((time.as_millis() as u64).div_ceil(100) * 100)
-                );
-                Err(Broken::Temporarily(Setback::new(cause, true)))
+                let rounded_up = Duration::from_millis((time_left.as_millis() as u64).div_ceil(100) * 100);
+                Err(ExchangeError::Transient(Setback::new(format!("no answer within {rounded_up:?}"), true)))
             }
         }
     }
@@ -118,16 +123,17 @@ fn client(tls: Option<&Secret>, connect_timeout: Duration) -> Result<Client, Str
     builder.build().map_err(|error| format!("cannot set up TLS: {}", root_cause(&error)))
 }
 
-fn judge(error: &reqwest::Error) -> Broken {
+/// Decides whether another attempt may help. The flag of each setback says whether the destination may have acted.
+fn classify(error: &reqwest::Error) -> ExchangeError {
     let detail = root_cause(error);
     if error.is_builder() {
-        Broken::ForGood(Setback::new(format!("the request is invalid: {detail}"), false))
+        ExchangeError::Permanent(Setback::new(format!("the request is invalid: {detail}"), false))
     } else if causes(error).filter_map(|cause| cause.downcast_ref()).any(hyper::Error::is_parse_too_large) {
-        Broken::ForGood(Setback::new("the headers of the answer are too large to read", true))
+        ExchangeError::Permanent(Setback::new("the headers of the answer are too large to read", true))
     } else if error.is_connect() {
-        Broken::Temporarily(Setback::new(format!("cannot connect: {detail}"), false))
+        ExchangeError::Transient(Setback::new(format!("cannot connect: {detail}"), false))
     } else {
-        Broken::Temporarily(Setback::new(format!("the connection failed: {detail}"), true))
+        ExchangeError::Transient(Setback::new(format!("the connection failed: {detail}"), true))
     }
 }
 
@@ -138,10 +144,11 @@ fn with_tls(builder: ClientBuilder, secret: &Secret) -> Result<ClientBuilder, &'
     let config = match (secret.get(CERTIFICATE_FILE), secret.get(KEY_FILE)) {
         (None, None) => config.with_no_client_auth(),
         (Some(certificate), Some(key)) => {
-            let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<_, _>>().ok();
-            let holder = chain.zip(PrivateKeyDer::from_pem_slice(key.as_bytes()).ok());
-            let config = holder.and_then(|(chain, key)| config.with_client_auth_cert(chain, key).ok());
-            config.ok_or("tls.crt and tls.key are not a certificate and its key in PEM")?
+            const UNUSABLE: &str = "tls.crt and tls.key are not a certificate and its key in PEM";
+            let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<_, _>>();
+            let chain = chain.map_err(|_| UNUSABLE)?;
+            let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| UNUSABLE)?;
+            config.with_client_auth_cert(chain, key).map_err(|_| UNUSABLE)?
         }
         _ => return Err("it has only one of tls.crt and tls.key"),
     };
@@ -190,7 +197,7 @@ mod tests {
         };
         assert_eq!(status_after(Duration::ZERO).await, 501);
         assert_eq!(status_after(POOL_AGE_MAX).await, 502);
-        connections.suspect().await;
+        connections.note_failure().await;
         assert_eq!(status_after(FAILED_POOL_AGE_MAX).await, 503);
     }
 

@@ -8,7 +8,7 @@ use lockstep_delivery_queue::{Outcome, Policy, Setback};
 use lockstep_types::outbox::{BODY_BYTES_MAX, HttpResponse, Message};
 use reqwest::header::AUTHORIZATION;
 
-use crate::connections::{Broken, Connections};
+use crate::connections::{Connections, ExchangeError};
 use crate::oauth::{Token, Tokens};
 use crate::redact::Redactor;
 use crate::request::{Template, key_form};
@@ -34,7 +34,10 @@ pub fn policy(destination: &Destination) -> Result<Policy, String> {
         max_attempts: retry.max_attempts.map(i32::unsigned_abs),
         key_lifetime: destination.key_lifetime()?,
         key_form: key_form(destination),
-        statuses: retry.statuses.as_ref().map(|all| all.iter().filter_map(|it| u16::try_from(*it).ok()).collect()),
+        statuses: retry
+            .statuses
+            .as_ref()
+            .map(|statuses| statuses.iter().filter_map(|status| u16::try_from(*status).ok()).collect()),
         is_lockstep: destination.is_lockstep(),
         has_credentials: destination.headers_secret.is_some() || destination.oauth.is_some(),
     })
@@ -43,13 +46,15 @@ pub fn policy(destination: &Destination) -> Result<Policy, String> {
 impl Endpoint {
     /// Blocks while it reads the system's CAs.
     pub fn new(destination: &Destination, secrets: &Secrets) -> Result<Self, String> {
-        let (policy, template) = (policy(destination)?, Template::new(destination, &secrets.headers)?);
+        let policy = policy(destination)?;
+        let template = Template::new(destination, &secrets.headers)?;
         let oauth = destination.oauth.as_ref();
         if oauth.is_some() && template.secret_headers.contains_key(AUTHORIZATION) {
             return Err("cannot use the key Authorization of the headersSecret: oauth sets that header".to_owned());
         }
-        let mut urls = [&destination.url].into_iter().chain(oauth.map(|oauth| &oauth.token_url));
-        let tls = urls.any(|url| url.starts_with("https:")).then(|| secrets.tls.clone());
+        let is_https = |url: &str| url.starts_with("https:");
+        let needs_tls = is_https(&destination.url) || oauth.is_some_and(|oauth| is_https(&oauth.token_url));
+        let tls = needs_tls.then(|| secrets.tls.clone());
         Ok(Endpoint {
             connections: Connections::new(tls, policy.timeout_max())?,
             tokens: oauth.map(|oauth| Tokens::new(oauth, &secrets.oauth)).transpose()?,
@@ -61,34 +66,48 @@ impl Endpoint {
 
     /// Makes an attempt, which starts at `started` and may take `timeout`.
     pub async fn attempt(&self, message: &Message, started: Instant, timeout: Duration) -> Outcome {
+        let redact = |setback: Setback| Setback { cause: self.redactor.text(&setback.cause), ..setback };
         let outcome = match self.send_with_token(message, started + timeout).await {
             Ok(response) => Outcome::of(response, &self.policy, SystemTime::now()),
-            Err(Broken::Temporarily(it)) => Outcome::Retry(Setback { cause: self.redactor.text(&it.cause), ..it }),
-            Err(Broken::ForGood(it)) => Outcome::Failure(Setback { cause: self.redactor.text(&it.cause), ..it }),
+            Err(ExchangeError::Transient(setback)) => Outcome::Retry(redact(setback)),
+            Err(ExchangeError::Permanent(setback)) => Outcome::Failure(redact(setback)),
         };
         if let Outcome::Retry(_) = outcome {
-            self.connections.suspect().await;
+            self.connections.note_failure().await;
         }
         outcome
     }
 
     /// A token can be revoked before it expires. The request that it fails has not acted, so it is repeated at once.
-    async fn send_with_token(&self, message: &Message, deadline: Instant) -> Result<HttpResponse, Broken> {
+    async fn send_with_token(&self, message: &Message, deadline: Instant) -> Result<HttpResponse, ExchangeError> {
         let Some(tokens) = &self.tokens else { return self.send(message, None, deadline).await };
-        let token = tokens.get(&self.connections, None, deadline).await.map_err(Broken::Temporarily)?;
+        let token = tokens.get(&self.connections, None, deadline).await.map_err(ExchangeError::Transient)?;
         let response = self.send(message, Some(&token), deadline).await?;
         if response.status != 401 {
             return Ok(response);
         }
-        let next = tokens.get(&self.connections, Some(&token), deadline).await.map_err(Broken::Temporarily)?;
-        if Arc::ptr_eq(&next, &token) { Ok(response) } else { self.send(message, Some(&next), deadline).await }
+        let next = tokens.get(&self.connections, Some(&token), deadline).await.map_err(ExchangeError::Transient)?;
+        // A token that has only just been fetched is not replaced, and it would be refused again.
+        if Arc::ptr_eq(&next, &token) {
+            return Ok(response);
+        }
+        self.send(message, Some(&next), deadline).await
     }
 
-    async fn send(&self, message: &Message, token: Option<&Token>, deadline: Instant) -> Result<HttpResponse, Broken> {
+    /// Makes one exchange, and removes the secrets from its response.
+    async fn send(
+        &self,
+        message: &Message,
+        token: Option<&Token>,
+        deadline: Instant,
+    ) -> Result<HttpResponse, ExchangeError> {
         let mut request =
-            self.template.request(message).map_err(|cause| Broken::ForGood(Setback::new(cause, false)))?;
-        request.headers_mut().extend(token.map(|token| (AUTHORIZATION, token.authorization.clone())));
+            self.template.request(message).map_err(|cause| ExchangeError::Permanent(Setback::new(cause, false)))?;
+        if let Some(token) = token {
+            request.headers_mut().append(AUTHORIZATION, token.authorization.clone());
+        }
         let mut response = self.connections.exchange(request, deadline).await?;
+
         response.headers.retain(|(name, _)| !self.template.secret_headers.contains_key(name));
         if response.body.len() > BODY_BYTES_MAX {
             // Redaction could shorten a partial body until it passes for a whole one.
@@ -96,7 +115,10 @@ impl Endpoint {
         }
         for redactor in [&self.redactor].into_iter().chain(token.map(|token| &token.redactor)) {
             response.body = redactor.bytes(&response.body).into();
-            response.headers.iter_mut().for_each(|it| *it = (redactor.text(&it.0), redactor.text(&it.1)));
+            for (name, value) in &mut response.headers {
+                *name = redactor.text(&*name);
+                *value = redactor.text(&*value);
+            }
         }
         Ok(response)
     }

@@ -55,10 +55,15 @@ impl Metrics {
 
     pub(crate) fn series(&self, destination: &str) -> Series {
         let labels = vec![("destination", destination.to_owned())];
-        let attempts = |result: &str| [&labels[..], &[("result", result.to_owned())]].concat();
-        let [answered, retried, given_up] =
-            ["answered", "retried", "given_up"].map(|result| self.attempts.get_or_create_owned(&attempts(result)));
-        let (duration, usable) = (self.duration.get_or_create_owned(&labels), self.usable.get_or_create_owned(&labels));
+        let attempts = |result: &str| {
+            let with_result = [&labels[..], &[("result", result.to_owned())]].concat();
+            self.attempts.get_or_create_owned(&with_result)
+        };
+        let answered = attempts("answered");
+        let retried = attempts("retried");
+        let given_up = attempts("given_up");
+        let duration = self.duration.get_or_create_owned(&labels);
+        let usable = self.usable.get_or_create_owned(&labels);
         Series { answered, retried, given_up, duration, usable }
     }
 

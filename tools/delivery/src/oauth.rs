@@ -16,7 +16,7 @@ use reqwest::{Method, Request, Url};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-use crate::connections::{Broken, Connections};
+use crate::connections::{Connections, ExchangeError};
 use crate::redact::Redactor;
 use crate::request::FORM;
 use crate::secrets::Secret;
@@ -40,6 +40,7 @@ pub struct Tokens {
     last: Mutex<Option<Fetched>>,
 }
 
+/// The result of the last token request. A failure is kept too, so that attempts do not flood the token endpoint.
 struct Fetched {
     result: Result<Arc<Token>, Setback>,
     at: Instant,
@@ -52,10 +53,12 @@ impl Tokens {
             let value = secret.get(key).filter(|value| !value.is_empty());
             value.ok_or_else(|| format!("cannot use oauth.secret: it needs the key {key}"))
         };
-        let (id, password) = (value(ID_KEY)?, value(SECRET_KEY)?);
+        let id = value(ID_KEY)?;
+        let password = value(SECRET_KEY)?;
         let url = Url::parse(&oauth.token_url).map_err(|error| format!("oauth.tokenUrl is invalid: {error}"))?;
-        let (mut request, mut form) =
-            (Request::new(Method::POST, url), form_urlencoded::Serializer::new(String::new()));
+
+        let mut request = Request::new(Method::POST, url);
+        let mut form = form_urlencoded::Serializer::new(String::new());
         form.append_pair("grant_type", "client_credentials").extend_pairs(&oauth.parameters);
         if oauth.authentication == Some(ClientAuthentication::Form) {
             form.append_pair("client_id", id).append_pair("client_secret", password);
@@ -80,16 +83,22 @@ impl Tokens {
         let waited = tokio::time::timeout_at(deadline.into(), self.last.lock()).await;
         let mut last = waited.map_err(|_| failure("the token endpoint has not answered in time"))?;
         if let Some(Fetched { result, at, lasts }) = &*last {
-            let is_refused =
-                result.as_ref().ok().zip(refused).is_some_and(|(token, refused)| Arc::ptr_eq(token, refused));
-            if at.elapsed() < if is_refused { TOKEN_INTERVAL_MIN.min(*lasts) } else { *lasts } {
+            let is_refused = match (result, refused) {
+                (Ok(token), Some(refused)) => Arc::ptr_eq(token, refused),
+                _ => false,
+            };
+            let reuse_for = if is_refused { TOKEN_INTERVAL_MIN.min(*lasts) } else { *lasts };
+            if at.elapsed() < reuse_for {
                 return result.clone();
             }
         }
-        let (at, request) = (Instant::now(), self.request.try_clone().expect("the body is in memory"));
+
+        // A token's lifetime counts from before the request, because it may be issued at any moment after that.
+        let at = Instant::now();
+        let request = self.request.try_clone().expect("the body is in memory");
         let fetched = match connections.exchange(request, deadline).await {
             Ok(response) => self.read(response),
-            Err(Broken::Temporarily(setback) | Broken::ForGood(setback)) => Err(failure(&setback.cause)),
+            Err(ExchangeError::Transient(setback) | ExchangeError::Permanent(setback)) => Err(failure(&setback.cause)),
         };
         let fetched = match fetched {
             Ok((token, lasts)) => Fetched { result: Ok(Arc::new(token)), at, lasts },
@@ -103,26 +112,31 @@ impl Tokens {
 
     /// Returns the token in a response, and the time for which to use it. That ends before the token does.
     fn read(&self, response: HttpResponse) -> Result<(Token, Duration), Setback> {
-        let (status, json) = (response.status, serde_json::from_slice::<Value>(&response.body).unwrap_or_default());
-        let Some(token) =
-            json["access_token"].as_str().filter(|token| (200..300).contains(&status) && !token.is_empty())
-        else {
+        let status = response.status;
+        let json = serde_json::from_slice::<Value>(&response.body).unwrap_or_default();
+        let token = json["access_token"].as_str().unwrap_or_default();
+        let is_success = (200..300).contains(&status);
+        if !is_success || token.is_empty() {
             let error = json["error"].as_str().map_or("no access_token".to_owned(), |error| self.redactor.text(error));
             let retry_after = match Outcome::of(response, &Policy::default(), SystemTime::now()) {
                 Outcome::Retry(setback) => setback.retry_after,
                 _ => None,
             };
             return Err(Setback { retry_after, ..failure(&format!("status {status} ({error:.60})")) });
-        };
+        }
+
         let bearer = format!("Bearer {token}");
         let (Some(authorization), Ok(redactor)) = (sensitive(&bearer), Redactor::new([token].into_iter())) else {
             return Err(failure("the access_token does not fit into a header"));
         };
         // Some providers send the number as a string.
         let seconds = json["expires_in"].as_f64().or_else(|| json["expires_in"].as_str()?.parse().ok());
-        let lasts =
-            seconds.and_then(|seconds| Duration::try_from_secs_f64(0.9 * seconds).ok()).filter(|it| !it.is_zero());
-        Ok((Token { authorization, redactor }, lasts.unwrap_or(TOKEN_AGE_MAX).min(TOKEN_AGE_MAX)))
+        let with_margin = seconds.and_then(|seconds| Duration::try_from_secs_f64(0.9 * seconds).ok());
+        let lasts = match with_margin {
+            Some(lasts) if !lasts.is_zero() => lasts.min(TOKEN_AGE_MAX),
+            _ => TOKEN_AGE_MAX,
+        };
+        Ok((Token { authorization, redactor }, lasts))
     }
 }
 

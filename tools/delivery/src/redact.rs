@@ -16,33 +16,41 @@ const SECRET_BYTES_MIN: usize = 6;
 /// The length from which a value is removed wherever it occurs.
 const UNIQUE_BYTES_MIN: usize = 16;
 
+/// A pattern that matches any of the secrets, or `None` if there is none to remove.
 pub struct Redactor(Option<Regex>);
 
 impl Redactor {
     pub fn new<'a>(values: impl Iterator<Item = &'a str>) -> Result<Self, &'static str> {
-        let mut secrets: Vec<Vec<u8>> = values.flat_map(parts).filter(|it| it.len() >= SECRET_BYTES_MIN).collect();
+        let mut secrets: Vec<Vec<u8>> = values.flat_map(parts).filter(|part| part.len() >= SECRET_BYTES_MIN).collect();
         if secrets.is_empty() {
             return Ok(Redactor(None));
         }
         // The first alternative wins, and one secret may be the start of another.
         secrets.sort_by_key(|secret| Reverse(secret.len()));
-        let patterns: Vec<String> = secrets.iter().map(|it| it.iter().copied().map(spellings).collect()).collect();
+        let patterns: Vec<String> =
+            secrets.iter().map(|secret| secret.iter().copied().map(spellings).collect()).collect();
         // The library's error would quote the secrets.
         let pattern = Regex::new(&format!("(?i-u){}", patterns.join("|"))).map_err(|_| "the headers are too large")?;
         Ok(Redactor(Some(pattern)))
     }
 
     pub fn bytes(&self, bytes: &[u8]) -> Vec<u8> {
-        let (mut redacted, mut copied, mut json) = (Vec::new(), 0, None);
-        for found in self.0.iter().flat_map(|pattern| pattern.find_iter(bytes)) {
-            let is_number = found.as_bytes().iter().all(|byte| byte.is_ascii_digit() || b".-".contains(byte));
-            let is_chance = (found.len() < UNIQUE_BYTES_MIN && is_in_word(bytes, found.range()))
-                || (is_number && json.get_or_insert_with(|| Json::new(bytes)).is_outside_strings(found.start()));
-            if !is_chance {
-                redacted.extend_from_slice(&bytes[copied..found.start()]);
-                redacted.extend_from_slice(b"[redacted]");
-                copied = found.end();
+        let Some(pattern) = &self.0 else { return bytes.to_vec() };
+        let mut redacted = Vec::new();
+        let mut copied = 0;
+        // The body is parsed only once a match looks like a number.
+        let mut json = None;
+        for found in pattern.find_iter(bytes) {
+            if found.len() < UNIQUE_BYTES_MIN && is_in_word(bytes, found.range()) {
+                continue;
             }
+            let is_number = found.as_bytes().iter().all(|byte| byte.is_ascii_digit() || b".-".contains(byte));
+            if is_number && json.get_or_insert_with(|| Json::new(bytes)).is_outside_strings(found.start()) {
+                continue;
+            }
+            redacted.extend_from_slice(&bytes[copied..found.start()]);
+            redacted.extend_from_slice(b"[redacted]");
+            copied = found.end();
         }
         redacted.extend_from_slice(&bytes[copied..]);
         redacted
@@ -57,7 +65,9 @@ impl Redactor {
 fn is_in_word(bytes: &[u8], range: Range<usize>) -> bool {
     let before = &bytes[..range.start];
     let is_after_escape = matches!(before, [.., b'\\', _] | [.., b'%', _, _] | [.., b'\\', b'u', _, _, _, _]);
-    before.last().filter(|_| !is_after_escape).into_iter().chain(bytes.get(range.end)).any(u8::is_ascii_alphanumeric)
+    let adjoins_before = !is_after_escape && before.last().is_some_and(u8::is_ascii_alphanumeric);
+    let adjoins_after = bytes.get(range.end).is_some_and(u8::is_ascii_alphanumeric);
+    adjoins_before || adjoins_after
 }
 
 /// Walks forward through a body that may be JSON.
@@ -75,11 +85,17 @@ impl<'a> Json<'a> {
         Json { bytes: is_json.then_some(bytes), position: 0, is_in_string: false }
     }
 
+    /// Returns whether the body is JSON, and `position` lies in none of its strings. Positions must not decrease.
     fn is_outside_strings(&mut self, position: usize) -> bool {
         let Some(bytes) = self.bytes else { return false };
         while self.position < position {
-            self.is_in_string ^= bytes[self.position] == b'"';
-            self.position += if bytes[self.position] == b'\\' { 2 } else { 1 };
+            match bytes[self.position] {
+                b'"' => self.is_in_string = !self.is_in_string,
+                // Skip the escaped byte, which may be a quote.
+                b'\\' => self.position += 1,
+                _ => {}
+            }
+            self.position += 1;
         }
         !self.is_in_string
     }
@@ -93,17 +109,21 @@ fn parts(value: &str) -> Vec<Vec<u8>> {
         && let Ok(pair) = BASE64_STANDARD.decode(credentials.trim())
     {
         // Without a password, the user name is an API key.
-        parts.extend(pair.splitn(2, |byte| *byte == b':').filter(|part| !part.is_empty()).last().map(Vec::from));
+        let user_and_password = pair.splitn(2, |byte| *byte == b':');
+        if let Some(secret) = user_and_password.filter(|part| !part.is_empty()).last() {
+            parts.push(secret.to_vec());
+        }
     }
     parts
 }
 
 /// Returns a pattern for a byte as it is, and as JSON, a URL or HTML would escape it.
 fn spellings(byte: u8) -> String {
-    match byte.is_ascii_alphanumeric() {
-        true => char::from(byte).to_string(),
-        false => format!(r"(?:(?:%|\\u00){byte:02x}|&#(?:x{byte:02x}|{byte});|\\?\x{byte:02x})"),
+    if byte.is_ascii_alphanumeric() {
+        return char::from(byte).to_string();
     }
+    // For a slash, this matches `%2f`, `\u002f`, `&#x2f;`, `&#47;`, `\/` and `/`.
+    format!(r"(?:(?:%|\\u00){byte:02x}|&#(?:x{byte:02x}|{byte});|\\?\x{byte:02x})")
 }
 
 #[cfg(test)]

@@ -38,8 +38,8 @@ pub fn key_form(destination: &Destination) -> u32 {
 
 impl Template {
     pub fn new(destination: &Destination, headers: &Secret) -> Result<Self, String> {
-        let (idempotency, secret_headers) =
-            (destination.idempotency.clone().unwrap_or_default(), secret_headers(headers)?);
+        let idempotency = destination.idempotency.clone().unwrap_or_default();
+        let secret_headers = secret_headers(headers)?;
         let key_header = match &idempotency.header {
             Some(name) if KEY_HEADER != **name => {
                 header_name(name, "").map_err(|problem| format!("cannot use idempotency.header: {problem}"))?
@@ -72,6 +72,8 @@ impl Template {
             let name: HeaderName = name.parse().map_err(|_| invalid())?;
             headers.append(name, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?);
         }
+
+        // This header is the machine's instruction to the worker, and not meant for the destination.
         headers.remove(OWN_KEY);
         let key = self.key_text(key, request.own_key())?;
         let body = match &self.idempotency.field {
@@ -107,7 +109,8 @@ impl Template {
         }
         let mut bytes: [u8; 16] = *Digest::of(key.as_bytes()).as_bytes().first_chunk().expect("32 bytes");
         // Validators ask for version 4, and a digest is as good as random.
-        (bytes[6], bytes[8]) = (bytes[6] & 0x0f | 0x40, bytes[8] & 0x3f | 0x80);
+        bytes[6] = (bytes[6] & 0x0f) | 0x40; // The version.
+        bytes[8] = (bytes[8] & 0x3f) | 0x80; // The variant.
         let hex = format!("{:032x}", u128::from_be_bytes(bytes));
         Ok([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
     }
@@ -118,25 +121,36 @@ fn with_field(body: &Bytes, headers: &HeaderMap, field: &str, key: &str) -> Resu
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if content_type.to_ascii_lowercase().starts_with(FORM) {
         let has_field = form_urlencoded::parse(body).any(|(name, _)| name == field);
-        return Ok(if has_field { body.clone() } else { [body, format!("&{field}={key}").as_bytes()].concat().into() });
+        if has_field {
+            return Ok(body.clone());
+        }
+        return Ok([body, format!("&{field}={key}").as_bytes()].concat().into());
     }
+
     let fields: BTreeMap<String, IgnoredAny> = serde_json::from_slice(body)
         .map_err(|_| format!("cannot add the field {field}, because the body is neither a JSON object nor a form"))?;
     if fields.contains_key(field) {
         return Ok(body.clone());
     }
-    let added = format!("{{\"{field}\":\"{key}\"{}", if fields.is_empty() { "" } else { "," });
-    Ok([added.as_bytes(), &body.trim_ascii_start()[1..]].concat().into())
+    // The new field goes first, so its text takes the place of the object's opening brace.
+    let comma = if fields.is_empty() { "" } else { "," };
+    let opening = format!("{{\"{field}\":\"{key}\"{comma}");
+    let after_brace = &body.trim_ascii_start()[1..];
+    Ok([opening.as_bytes(), after_brace].concat().into())
 }
 
 /// Appends a path. The service has checked it, but the worker holds the secrets, so it checks the result too.
 fn resolve(base: &Url, path: &str) -> Option<Url> {
     let root = base.as_str().trim_end_matches('/');
-    let url = Url::parse(&[if path.starts_with('/') { root } else { base.as_str() }, path].concat()).ok()?;
+    let prefix = if path.starts_with('/') { root } else { base.as_str() };
+    let url = Url::parse(&[prefix, path].concat()).ok()?;
+    // A common prefix alone would also admit `/api-admin` for the root `/api`, or a longer host name.
     let rest = url.as_str().strip_prefix(root)?;
-    (rest.is_empty() || rest.starts_with(['/', '?'])).then_some(url)
+    let is_under_root = rest.is_empty() || rest.starts_with(['/', '?']);
+    is_under_root.then_some(url)
 }
 
+/// Parses the name of a header, which must obey the same rules as a header that a machine sets.
 fn header_name(name: &str, value: &str) -> Result<HeaderName, &'static str> {
     HttpRequest::new("GET", "", vec![(name.to_owned(), value.to_owned())], "").check()?;
     name.parse().map_err(|_| "it is not the name of a header")
@@ -148,8 +162,10 @@ fn secret_headers(secret: &Secret) -> Result<HeaderMap, String> {
         let invalid = |problem: &str| format!("cannot use the key {key} of the headersSecret: {problem}");
         let name = header_name(key, value).map_err(invalid)?;
         let is_text = !value.is_empty() && !value.contains(char::REPLACEMENT_CHARACTER);
-        let value = HeaderValue::from_str(value).ok().filter(|_| is_text);
-        let mut value = value.ok_or_else(|| invalid("its value is empty or not UTF-8"))?;
+        let mut value = match HeaderValue::from_str(value) {
+            Ok(value) if is_text => value,
+            _ => return Err(invalid("its value is empty or not UTF-8")),
+        };
         value.set_sensitive(true);
         headers.try_insert(name, value).map_err(|_| invalid("the Secret has too many keys"))?;
     }

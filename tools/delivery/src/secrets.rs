@@ -51,11 +51,13 @@ fn read_secret(directory: &Path) -> io::Result<Secret> {
             continue;
         }
         let mut bytes = Vec::new();
-        if File::open(entry.path())?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+        let length = File::open(entry.path())?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+        if length as u64 > FILE_BYTES_MAX {
             return Err(io::Error::other(format!("{key} is larger than 1 MiB")));
         }
         // A byte order mark selects the UTF-16 that Windows PowerShell writes.
-        secret.insert(key, encoding_rs::UTF_8.decode(&bytes).0.trim().to_owned());
+        let (text, _, _) = encoding_rs::UTF_8.decode(&bytes);
+        secret.insert(key, text.trim().to_owned());
     }
     if secret.is_empty() { Err(io::Error::other("it is missing or has no keys")) } else { Ok(secret) }
 }

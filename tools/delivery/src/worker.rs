@@ -86,8 +86,8 @@ impl Worker {
     pub fn new(outbox: Outbox, destinations: &[Destination], secrets: &Path, log: fn(&str)) -> Result<Self, String> {
         let metrics = Metrics::new();
         let route = |destination: &Destination| {
-            let (queue, series) =
-                (Queue::new(policy(destination)?, rand::random(), Instant::now()), metrics.series(&destination.name));
+            let queue = Queue::new(policy(destination)?, rand::random(), Instant::now());
+            let series = metrics.series(&destination.name);
             let destination = destination.clone();
             Ok(Route { destination, queue, endpoint: None, is_reporting: false, can_report: true, series })
         };
@@ -115,7 +115,9 @@ impl Worker {
 
     /// Delivers until `stop` completes. Running attempts and their reports then get up to `grace`.
     pub async fn run(mut self, stop: impl Future, grace: Duration) {
-        (0..self.routes.len()).for_each(|index| self.load(index, None));
+        for index in 0..self.routes.len() {
+            self.load(index, None);
+        }
         self.announce();
         let mut stop = pin!(stop);
         loop {
@@ -129,6 +131,7 @@ impl Worker {
                 () = self.wait(now) => {}
             }
         }
+
         (self.log)("stopping");
         let drained = async {
             while self.routes.iter().any(|route| route.is_reporting || route.queue.is_busy()) {
@@ -145,15 +148,19 @@ impl Worker {
 
     /// Builds a route's endpoint as soon as its Secrets differ from `known`.
     fn load(&mut self, index: usize, known: Option<Result<Secrets, String>>) {
-        let (directory, destination) = (self.secrets.clone(), self.routes[index].destination.clone());
-        let if_changed = move || {
-            let secrets = Some(Secrets::read(&directory, &destination)).filter(|read| Some(read) != known.as_ref())?;
+        let directory = self.secrets.clone();
+        let destination = self.routes[index].destination.clone();
+        let load_if_changed = move || {
+            let secrets = Secrets::read(&directory, &destination);
+            if known.as_ref() == Some(&secrets) {
+                return None;
+            }
             let endpoint = secrets.clone().and_then(|secrets| Endpoint::new(&destination, &secrets));
             Some(Event::Loaded(index, secrets, endpoint.map(Arc::new)))
         };
         self.tasks.spawn(async move {
             loop {
-                match spawn_blocking(if_changed.clone()).await {
+                match spawn_blocking(load_if_changed.clone()).await {
                     Ok(Some(event)) => return event,
                     _ => sleep(SECRETS_INTERVAL).await,
                 }
@@ -165,7 +172,8 @@ impl Worker {
     /// otherwise take its first messages for uncertain, because an earlier worker might have sent them.
     fn announce(&mut self) {
         let Some(destination) = self.routes.first().map(|route| route.destination.name.clone()) else { return };
-        let (outbox, key) = (self.outbox.clone(), DeliveryKey::new(Stream::default(), u64::MAX, None));
+        let outbox = self.outbox.clone();
+        let key = DeliveryKey::new(Stream::default(), u64::MAX, None);
         let report = Report { destination, key, attempt: AttemptId::default(), event: attempt::Event::begin(0) };
         self.tasks.spawn(async move {
             while !matches!(outbox.report(vec![report.clone()]).await, Ok(Some(_))) {
@@ -175,13 +183,16 @@ impl Worker {
         });
     }
 
+    /// Starts a long poll for a change since the last page, unless a poll or a fetch is running.
     fn poll(&mut self) {
         if self.is_polling || self.is_fetching {
             return;
         }
-        let (outbox, revision, is_repeated) =
-            (self.outbox.clone(), self.page.revision, self.polled == self.page.revision);
-        (self.is_polling, self.polled) = (true, revision);
+        let outbox = self.outbox.clone();
+        let revision = self.page.revision;
+        let is_repeated = self.polled == revision;
+        self.is_polling = true;
+        self.polled = revision;
         self.tasks.spawn(async move {
             if is_repeated {
                 sleep(POLL_PAUSE).await;
@@ -191,13 +202,16 @@ impl Worker {
         });
     }
 
+    /// Starts one fetch for all queues that want messages, unless a fetch is running.
     fn fetch(&mut self, now: Instant) {
         if self.is_fetching {
             return;
         }
-        let (mut fetches, mut cursors) = (Vec::new(), Vec::new());
+        let is_stale = std::mem::take(&mut self.is_stale);
+        let mut fetches = Vec::new();
+        let mut cursors = Vec::new();
         for (index, route) in self.routes.iter_mut().enumerate() {
-            if self.is_stale {
+            if is_stale {
                 route.queue.wake();
             }
             if let Some(fetch) = route.queue.next_fetch(now) {
@@ -206,7 +220,7 @@ impl Worker {
             }
         }
         // Even a page without messages shows whether an admin has intervened.
-        if !std::mem::take(&mut self.is_stale) && cursors.is_empty() {
+        if !is_stale && cursors.is_empty() {
             return;
         }
         // A few large messages fill a page, so no destination may always come first.
@@ -222,6 +236,7 @@ impl Worker {
         });
     }
 
+    /// Starts every attempt that is due, for the destinations that have an endpoint.
     fn attempt(&mut self, now: Instant) {
         for index in 0..self.routes.len() {
             while let Some(endpoint) = self.routes[index].endpoint.clone()
@@ -229,15 +244,18 @@ impl Worker {
             {
                 match next {
                     Next::Skipped(id, verdict) => self.note(index, id, verdict, None, now),
-                    Next::Send(attempt) => drop(self.tasks.spawn(async move {
-                        let outcome = endpoint.attempt(&attempt.message, now, attempt.timeout).await;
-                        Event::Attempted(index, attempt.into(), outcome, now.elapsed())
-                    })),
+                    Next::Send(attempt) => {
+                        self.tasks.spawn(async move {
+                            let outcome = endpoint.attempt(&attempt.message, now, attempt.timeout).await;
+                            Event::Attempted(index, attempt.into(), outcome, now.elapsed())
+                        });
+                    }
                 }
             }
         }
     }
 
+    /// Starts a report for each destination that has none running. Without `may_begin`, it begins no further attempt.
     fn report(&mut self, may_begin: bool, now: Instant) {
         for (index, route) in self.routes.iter_mut().enumerate().filter(|(_, route)| !route.is_reporting) {
             let Some(batch) = route.queue.next_batch(may_begin && route.endpoint.is_some(), now) else { continue };
@@ -264,22 +282,36 @@ impl Worker {
             self.handle(event.expect("a task of the worker has panicked"), Instant::now());
             next = self.tasks.try_join_next();
         }
-        let cannot_report = self.routes.iter().any(|route| !route.can_report).then_some(CANNOT_REPORT);
-        self.metrics.readiness.set(if self.can_fetch { cannot_report } else { Some(CANNOT_FETCH) });
+
+        let problem = if !self.can_fetch {
+            Some(CANNOT_FETCH)
+        } else if self.routes.iter().any(|route| !route.can_report) {
+            Some(CANNOT_REPORT)
+        } else {
+            None
+        };
+        self.metrics.readiness.set(problem);
     }
 
     fn handle(&mut self, event: Event, now: Instant) {
         match event {
             Event::Announced => {}
-            Event::Polled => (self.is_polling, self.is_stale) = (false, true),
+            Event::Polled => {
+                self.is_polling = false;
+                self.is_stale = true;
+            }
             Event::Fetched(fetches, Ok(page)) => {
-                (self.is_fetching, self.can_fetch) = (false, true);
+                self.is_fetching = false;
+                self.can_fetch = true;
                 self.distribute(fetches, page, now);
             }
             Event::Fetched(_, Err(error)) => {
+                self.is_fetching = false;
+                self.can_fetch = false;
                 // A worker that is cut off would not learn of a pause, or of its successor's progress.
-                (self.is_fetching, self.can_fetch) = (false, false);
-                self.routes.iter_mut().for_each(|route| route.queue.rescan(now));
+                for route in &mut self.routes {
+                    route.queue.rescan(now);
+                }
                 self.metrics.service_errors.inc();
                 self.warn(CANNOT_FETCH.to_owned(), &error.to_string(), now);
             }
@@ -289,8 +321,10 @@ impl Worker {
                 self.note(index, id, verdict, Some(took), now);
             }
             Event::Reported(index, batch, replies) => {
-                let (route, error) = (&mut self.routes[index], replies.as_ref().err().map(MachineError::to_string));
-                (route.is_reporting, route.can_report) = (false, error.is_none());
+                let route = &mut self.routes[index];
+                let error = replies.as_ref().err().map(MachineError::to_string);
+                route.is_reporting = false;
+                route.can_report = error.is_none();
                 let has_room = route.queue.reported(batch, replies.unwrap_or(Replies::Lost), now);
                 if error.is_some() || !has_room {
                     self.metrics.service_errors.inc();
@@ -301,14 +335,18 @@ impl Worker {
             Event::Loaded(index, secrets, endpoint) => {
                 let route = &mut self.routes[index];
                 let Destination { name, url, .. } = &route.destination;
-                let headers: Vec<_> = secrets.iter().flat_map(|it| it.headers.keys()).map(String::as_str).collect();
-                (self.log)(&match &endpoint {
+                let headers: Vec<&str> = match &secrets {
+                    Ok(secrets) => secrets.headers.keys().map(String::as_str).collect(),
+                    Err(_) => Vec::new(),
+                };
+                let line = match &endpoint {
                     Ok(_) if !headers.is_empty() => {
                         format!("messages to {name} go to {url} with {}", headers.join(", "))
                     }
                     Ok(_) => format!("messages to {name} go to {url}"),
                     Err(problem) => format!("messages to {name} wait: {problem}"),
-                });
+                };
+                (self.log)(&line);
                 route.series.usable.set(endpoint.is_ok().into());
                 route.endpoint = endpoint.ok();
                 self.load(index, Some(secrets));
@@ -336,11 +374,18 @@ impl Worker {
             (self.log)(if before.is_paused { "resumed" } else { "paused until `lockstep outbox resume`" });
         }
         if self.page.generation != before.generation {
-            return self.routes.iter_mut().for_each(|route| route.queue.rescan(now));
+            // An admin has intervened, so what the queues hold may be out of date.
+            for route in &mut self.routes {
+                route.queue.rescan(now);
+            }
+            return;
         }
         if self.page.revision != before.revision {
-            self.routes.iter_mut().for_each(|route| route.queue.wake());
+            for route in &mut self.routes {
+                route.queue.wake();
+            }
         }
+
         for (index, fetch) in fetches {
             let Route { destination, queue, .. } = &mut self.routes[index];
             let own = messages.extract_if(.., |(message, _)| message.destination == destination.name);
@@ -352,8 +397,10 @@ impl Worker {
         }
     }
 
+    /// Logs a failure, at most once in [`LOG_INTERVAL`] for each subject.
     fn warn(&mut self, subject: String, cause: &str, now: Instant) {
-        if self.logged_at.get(&subject).is_none_or(|at| now >= *at + LOG_INTERVAL) {
+        let was_logged_recently = self.logged_at.get(&subject).is_some_and(|at| now < *at + LOG_INTERVAL);
+        if !was_logged_recently {
             (self.log)(&format!("{subject}: {cause}"));
             self.logged_at.insert(subject, now);
         }
@@ -365,6 +412,7 @@ async fn submit(outbox: &Outbox, batch: &Batch) -> Result<Replies, MachineError>
     if let Some(replies) = outbox.report(batch.reports()).await? {
         return Ok(Replies::Recorded(replies));
     }
+    // The service does not record attempts, so it gets only the answers.
     let answers = batch.answers();
     let settled = if answers.is_empty() { Vec::new() } else { outbox.answer(answers).await? };
     let time = UNIX_EPOCH.elapsed().map_or(u64::MAX, |time| time.as_millis() as u64);
