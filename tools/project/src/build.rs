@@ -45,7 +45,9 @@ pub fn build(directory: &Path) -> Result<Built, Error> {
 
     let component = toolchain::compile(language, &absolute);
     // The compiler's output would hide an earlier warning, and an old SDK may be the cause of its errors.
-    sdk::warning(language, &absolute).inspect(|warning| eprintln!("warning: {warning}"));
+    if let Some(warning) = sdk::warning(language, &absolute) {
+        eprintln!("warning: {warning}");
+    }
     let component = component?;
     let sha256 = Module::from_file(&component).map_err(Error::invalid_machine)?.id().to_string();
 

@@ -24,10 +24,14 @@ pub fn create(directory: &Path, name: &str, language: Language) -> Result<(), Er
 pub fn create_example(directory: &Path, name: &str, language: Language, example: Example) -> Result<(), Error> {
     check_name(name)?;
     let files = template::files(language, example, name);
-    let top_level = files.iter().flat_map(|(path, _)| Path::new(path).iter().next());
-    if let Some(path) = top_level.map(|entry| directory.join(entry)).find(|path| path.symlink_metadata().is_ok()) {
-        return Err(Error::Exists(path));
+    for (path, _) in &files {
+        let Some(top_level) = Path::new(path).iter().next() else { continue };
+        let top_level = directory.join(top_level);
+        if top_level.symlink_metadata().is_ok() {
+            return Err(Error::Exists(top_level));
+        }
     }
+
     for (path, content) in files {
         let path = directory.join(path);
         let parent = path.parent().unwrap_or(directory);

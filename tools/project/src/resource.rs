@@ -54,9 +54,11 @@ impl Resource {
                 Ok(Resource { name: name.clone(), value: value.clone(), text })
             }
             [(None, _)] => Err("metadata.name is missing".into()),
-            [] => documents(&text).and(Err(
-                "spec.stateMachine.wasm.sha256 is missing or is not a simple string; add `sha256: \"\"`".into(),
-            )),
+            [] => {
+                // A syntax error is the more likely cause, so it takes precedence.
+                documents(&text)?;
+                Err("spec.stateMachine.wasm.sha256 is missing or is not a simple string; add `sha256: \"\"`".into())
+            }
             _ => Err("more than one service has spec.stateMachine.wasm.sha256".into()),
         }
     }
@@ -69,14 +71,18 @@ fn documents(text: &str) -> Result<Vec<Value>, String> {
 /// Always quotes the value, because YAML reads some hashes as numbers.
 fn substitute(text: &str, range: &Range<usize>, value: &str) -> String {
     let old = &text[range.clone()];
-    let space = &old[..old.len() - old.trim_start().len()];
-    format!("{}{}\"{value}\"{}", &text[..range.start], if space.is_empty() { " " } else { space }, &text[range.end..])
+    let old_space = &old[..old.len() - old.trim_start().len()];
+    let space = if old_space.is_empty() { " " } else { old_space };
+    let before = &text[..range.start];
+    let after = &text[range.end..];
+    format!("{before}{space}\"{value}\"{after}")
 }
 
 /// Returns the text after each key that is named `sha256`, up to the end of its value.
 fn candidates(text: &str) -> impl Iterator<Item = Range<usize>> {
     text.match_indices("sha256").filter_map(|(index, key)| {
-        let rest = text[index + key.len()..].trim_start_matches(['"', '\'', ' ', '\t']).strip_prefix(':')?;
+        let after_key = &text[index + key.len()..];
+        let rest = after_key.trim_start_matches(['"', '\'', ' ', '\t']).strip_prefix(':')?;
         let start = text.len() - rest.len();
         let value = rest.trim_start();
         let length = match value.chars().next() {
@@ -85,7 +91,9 @@ fn candidates(text: &str) -> impl Iterator<Item = Range<usize>> {
         };
         // The value is empty if the next token is a comment, another key or the start of another document.
         let is_empty = length == 0 || value[..length].ends_with(':') || &value[..length] == "---";
-        Some(start..if is_empty { start } else { text.len() - value.len() + length })
+        let value_start = text.len() - value.len();
+        let end = if is_empty { start } else { value_start + length };
+        Some(start..end)
     })
 }
 

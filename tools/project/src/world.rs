@@ -24,13 +24,17 @@ impl World {
         let mut world = World::V0_1;
         for payload in Parser::new(0).parse_all(module).map_while(Result::ok) {
             match payload {
-                Payload::ImportSection(all)
-                    if all.clone().into_imports().flatten().any(|it| it.module == Self::V0_3.host) =>
-                {
-                    return World::V0_3;
+                Payload::ImportSection(section) => {
+                    let mut imports = section.into_imports().flatten();
+                    if imports.any(|import| import.module == Self::V0_3.host) {
+                        return World::V0_3;
+                    }
                 }
-                Payload::ExportSection(all) if all.clone().into_iter().flatten().any(|it| it.name == "on-answer") => {
-                    world = World::V0_2;
+                Payload::ExportSection(section) => {
+                    let mut exports = section.into_iter().flatten();
+                    if exports.any(|export| export.name == "on-answer") {
+                        world = World::V0_2;
+                    }
                 }
                 _ => {}
             }

@@ -27,16 +27,24 @@ pub(super) fn join_segments(module: &[u8]) -> Option<Vec<u8>> {
     Some(joined.finish())
 }
 
+/// Merges the segments that lie close together. Returns `None` if one has a form that this cannot merge safely.
 fn join(segments: DataSectionReader<'_>) -> Option<DataSection> {
     let mut runs: Vec<(usize, Vec<u8>)> = Vec::new();
     for segment in segments {
         let segment = segment.ok()?;
         let DataKind::Active { memory_index, offset_expr } = segment.kind else { continue };
-        let address = constant(&offset_expr).filter(|_| memory_index == 0)? as usize;
+        if memory_index != 0 {
+            return None;
+        }
+        let address = constant(&offset_expr)? as usize;
         // Zeros must not overwrite an earlier segment, so the segments must be in order.
-        let gap = address.checked_sub(runs.last().map_or(0, |(start, run)| start + run.len()))?;
+        let previous_end = runs.last().map_or(0, |(start, run)| start + run.len());
+        let gap = address.checked_sub(previous_end)?;
         match runs.last_mut() {
-            Some((_, run)) if gap <= GAP_BYTES_MAX => run.extend([0].repeat(gap).iter().chain(segment.data)),
+            Some((_, run)) if gap <= GAP_BYTES_MAX => {
+                run.resize(run.len() + gap, 0);
+                run.extend_from_slice(segment.data);
+            }
             _ => runs.push((address, segment.data.to_vec())),
         }
     }

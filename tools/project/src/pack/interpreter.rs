@@ -22,7 +22,7 @@ const FUEL: u64 = if cfg!(test) { 1_000_000 } else { 100_000_000_000 };
 const CALLERS_MAX: usize = 6;
 
 /// What a loader can ask for. An error ends the loading as [`Failure::Trapped`].
-pub trait Outside: Send + 'static {
+pub trait LoaderHost: Send + 'static {
     fn get(&mut self, _key: &[u8]) -> Result<Option<Vec<u8>>> {
         bail!("the top-level code reads the store")
     }
@@ -32,7 +32,7 @@ pub trait Outside: Send + 'static {
     }
 }
 
-impl Outside for () {}
+impl LoaderHost for () {}
 
 #[derive(Debug)]
 pub enum Failure {
@@ -52,7 +52,7 @@ impl From<Failure> for Error {
 
 struct State<O> {
     limits: StoreLimits,
-    outside: O,
+    host: O,
 }
 
 /// The record `context` of the world.
@@ -67,41 +67,45 @@ struct Call {
 }
 
 /// Passes each text to the loader of a base for the current world, and returns the finished component.
-pub fn load<O: Outside>(base: &[u8], texts: &[&str], outside: O) -> Result<(Vec<u8>, O), Failure> {
+pub fn load<O: LoaderHost>(base: &[u8], texts: &[&str], host: O) -> Result<(Vec<u8>, O), Failure> {
     let mut parts = sections::sections(base).map_err(invalid)?;
     let (id, largest) = parts.iter_mut().max_by_key(|(_, data)| data.len()).ok_or_else(|| invalid("it is empty"))?;
     // componentize-qjs wraps the interpreter's component together with one that stands in for WASI.
     if *id == u8::from(ComponentSectionId::Component) {
-        let (loaded, outside) = load(largest, texts, outside)?;
+        let (loaded, host) = load(largest, texts, host)?;
         *largest = loaded.into();
-        return Ok((sections::component(&parts), outside));
+        return Ok((sections::component(&parts), host));
     }
-    let (loaded, outside) = run_loader(base, texts, outside)?;
+
+    let (loaded, host) = run_loader(base, texts, host)?;
     let mut parts = sections::sections(&loaded).map_err(invalid)?;
     for (_, module) in parts.iter_mut().filter(|(id, _)| *id == u8::from(ComponentSectionId::CoreModule)) {
         if let Some(smaller) = data::join_segments(module) {
             *module = smaller.into();
         }
     }
-    Ok((sections::component(&parts), outside))
+    Ok((sections::component(&parts), host))
 }
 
 fn invalid(error: impl std::fmt::Display) -> Failure {
     Failure::Failed(Error::invalid_machine(error))
 }
 
-fn run_loader<O: Outside>(base: &[u8], texts: &[&str], outside: O) -> Result<(Vec<u8>, O), Failure> {
+fn run_loader<O: LoaderHost>(base: &[u8], texts: &[&str], host: O) -> Result<(Vec<u8>, O), Failure> {
     let wizer = Wizer::new();
     let (context, instrumented) = wizer.instrument_component(base).map_err(invalid)?;
     let compiled = engine::compile(|engine| Component::new(engine, &instrumented)).map_err(invalid)?;
-    let mut store = Store::new(compiled.engine(), State { limits: engine::limits(), outside });
+    let mut store = Store::new(compiled.engine(), State { limits: engine::limits(), host });
     store.limiter(|state| &mut state.limits);
+
+    // The outer error is a trap or a failure of Wasmtime. The inner one is a message that the loader has returned.
     let loaded = engine::with_stack(|| {
         store.set_fuel(FUEL)?;
         let instance = link(&compiled)?.instantiate(&mut store, &compiled)?;
         let loader = instance.get_typed_func::<_, (Result<(), Vec<u8>>,)>(&mut store, "backfill")?;
         for text in texts {
-            if let (Err(message),) = loader.call(&mut store, (Call::default(), *text, None::<(&[u8], &[u8])>))? {
+            let arguments = (Call::default(), *text, None::<(&[u8], &[u8])>);
+            if let (Err(message),) = loader.call(&mut store, arguments)? {
                 return Ok(Err(message));
             }
         }
@@ -109,29 +113,30 @@ fn run_loader<O: Outside>(base: &[u8], texts: &[&str], outside: O) -> Result<(Ve
         engine::finish(wizer.snapshot_component(&context, &mut Loaded { store: &mut store, instance })).map(Ok)
     });
     match loaded {
-        Ok(Ok(component)) => Ok((component, store.into_data().outside)),
+        Ok(Ok(component)) => Ok((component, store.into_data().host)),
         Ok(Err(message)) => Err(Failure::Failed(Error::initialization(String::from_utf8_lossy(&message)))),
         Err(error) if error.downcast_ref() == Some(&Trap::OutOfFuel) => {
             Err(Failure::Failed(Error::initialization(engine::cause(&error, FUEL))))
         }
         Err(error) => {
             let frames = error.downcast_ref().map_or(&[][..], WasmBacktrace::frames);
-            let callers = frames.iter().filter_map(FrameInfo::func_name).take(CALLERS_MAX);
-            Err(Failure::Trapped(
-                callers.fold(error.root_cause().to_string(), |text, name| format!("{text}, in {name}")),
-            ))
+            let mut cause = error.root_cause().to_string();
+            for caller in frames.iter().filter_map(FrameInfo::func_name).take(CALLERS_MAX) {
+                cause += &format!(", in {caller}");
+            }
+            Err(Failure::Trapped(cause))
         }
     }
 }
 
-fn link<O: Outside>(component: &Component) -> Result<Linker<State<O>>> {
+fn link<O: LoaderHost>(component: &Component) -> Result<Linker<State<O>>> {
     let mut linker = Linker::new(component.engine());
-    let mut host = linker.instance(World::V0_3.host)?;
-    host.func_wrap("get", |mut store: StoreContextMut<State<O>>, (key,): (Vec<u8>,)| {
-        Ok((store.data_mut().outside.get(&key)?,))
+    let mut imports = linker.instance(World::V0_3.host)?;
+    imports.func_wrap("get", |mut store: StoreContextMut<State<O>>, (key,): (Vec<u8>,)| {
+        Ok((store.data_mut().host.get(&key)?,))
     })?;
-    host.func_wrap("put", |mut store: StoreContextMut<State<O>>, (key, value): (Vec<u8>, Vec<u8>)| {
-        store.data_mut().outside.put(&key, &value)
+    imports.func_wrap("put", |mut store: StoreContextMut<State<O>>, (key, value): (Vec<u8>, Vec<u8>)| {
+        store.data_mut().host.put(&key, &value)
     })?;
     linker.define_unknown_imports_as_traps(component)?;
     Ok(linker)

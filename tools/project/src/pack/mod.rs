@@ -27,7 +27,8 @@ const SPARE_PAGES: u64 = 32;
 pub fn pack(mut module: Vec<u8>) -> Result<Vec<u8>, Error> {
     let world = World::of_module(&module);
     if has_export(&module, PREPARE) {
-        module = preinitialize(&module, PREPARE, &stub::stub(world, &module).map_err(Error::invalid_machine)?, 0)?;
+        let stub = stub::stub(world, &module).map_err(Error::invalid_machine)?;
+        module = preinitialize(&module, PREPARE, &stub, 0)?;
     }
     encoder(world, module)?.encode().map_err(Error::invalid_machine)
 }
@@ -37,7 +38,8 @@ pub fn pack(mut module: Vec<u8>) -> Result<Vec<u8>, Error> {
 pub fn pack_wasi(module: &[u8], finish: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Result<Vec<u8>, Error> {
     let world = World::of_module(module);
     let stub = stub::stub(world, module).map_err(Error::invalid_machine)?;
-    let encoder = encoder(world, finish(preinitialize(module, "_initialize", &stub, SPARE_PAGES)?))?;
+    let initialized = preinitialize(module, "_initialize", &stub, SPARE_PAGES)?;
+    let encoder = encoder(world, finish(initialized))?;
     let stub_wit = format!("package lockstep:stub; world stub {{ import {}; }}", world.host);
     let stub = with_world(world, stub, Some(&stub_wit))?;
     encoder.adapter(WASI, &stub).and_then(|mut encoder| encoder.encode()).map_err(Error::invalid_machine)

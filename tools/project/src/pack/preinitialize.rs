@@ -30,6 +30,7 @@ pub fn preinitialize(module: &[u8], export: &str, stub: &[u8], spare_pages: u64)
     let compiled = engine::compile(|engine| Module::new(engine, &instrumented)).map_err(Error::invalid_machine)?;
     let mut store = Store::new(compiled.engine(), State { limits: engine::limits(), linked: None, output: Vec::new() });
     store.limiter(|state| &mut state.limits);
+
     let snapshot = engine::with_stack(|| {
         let mut initialize = |pages: u64| {
             store.set_fuel(FUEL)?;
@@ -44,10 +45,13 @@ pub fn preinitialize(module: &[u8], export: &str, stub: &[u8], spare_pages: u64)
         let instance = if spare_pages == 0 { first } else { initialize(pages + spare_pages)?.0 };
         engine::finish(wizer.snapshot(&context, &mut Initialized { store: &mut store, instance }))
     });
-    snapshot.map(|module| data::join_segments(&module).unwrap_or(module)).map_err(|error| {
-        let output = String::from_utf8_lossy(&store.data().output);
-        Error::initialization(format_args!("{}\n{output}", engine::cause(&error, FUEL)))
-    })
+    match snapshot {
+        Ok(module) => Ok(data::join_segments(&module).unwrap_or(module)),
+        Err(error) => {
+            let output = String::from_utf8_lossy(&store.data().output);
+            Err(Error::initialization(format_args!("{}\n{output}", engine::cause(&error, FUEL))))
+        }
+    }
 }
 
 /// The program and the stub import from each other, so the program's imports look up the stub when they are called.
@@ -62,7 +66,8 @@ fn instantiate(
     linker.func_wrap(host, "log", |mut caller: Caller<State>, address: u32, length: u32| -> Result<()> {
         let text = read(&caller, address, length)?;
         let output = &mut caller.data_mut().output;
-        output.extend(text.into_iter().chain(*b"\n").take(OUTPUT_BYTES_MAX - output.len()));
+        let room = OUTPUT_BYTES_MAX - output.len();
+        output.extend(text.into_iter().chain(*b"\n").take(room));
         Ok(())
     })?;
     linker.func_wrap(host, "abort", |caller: Caller<State>, address: u32, length: u32| -> Result<()> {
@@ -77,6 +82,7 @@ fn instantiate(
         })?;
     }
     linker.define_unknown_imports_as_traps(module)?;
+
     let instance = linker.instantiate(&mut *store, module)?;
     let memory = instance.get_memory(&mut *store, "memory").ok_or_else(|| format_err!("it exports no memory"))?;
     linker.define(&*store, "env", "memory", memory)?;

@@ -7,17 +7,23 @@ use wasmparser::{Parser, Payload};
 
 /// Returns the kind and the content of each section that is not inside another.
 pub(super) fn sections(component: &[u8]) -> wasmparser::Result<Vec<(u8, Cow<'_, [u8]>)>> {
-    let (mut parser, mut rest, mut sections) = (Parser::new(0), component, Vec::new());
+    let mut parser = Parser::new(0);
+    let mut rest = component;
+    let mut sections = Vec::new();
     while let wasmparser::Chunk::Parsed { mut consumed, payload } = parser.parse(rest, true)? {
         match &payload {
             Payload::End(_) => break,
+            // The parser has read only the header of a nested module or component, so skip its contents.
             Payload::ModuleSection { unchecked_range, .. } | Payload::ComponentSection { unchecked_range, .. } => {
                 consumed += unchecked_range.len();
             }
             _ => {}
         }
-        let section = payload.as_section();
-        sections.extend(section.and_then(|(id, range)| Some((id, component.get(range)?.into()))));
+        if let Some((id, range)) = payload.as_section()
+            && let Some(data) = component.get(range)
+        {
+            sections.push((id, data.into()));
+        }
         rest = rest.get(consumed..).unwrap_or_default();
     }
     Ok(sections)

@@ -21,42 +21,58 @@ const FUNCTION_TYPE: u8 = 0x60;
 
 /// Returns a module with all WASI functions that `module` imports. Those for files and sockets return `EBADF`.
 pub fn stub(world: World, module: &[u8]) -> Result<Vec<u8>, Error> {
-    let (mut missing, mut imports) = (wasi_imports(module)?, ImportSection::new());
-    let (mut types, mut functions, mut sections) = (0, 0, Vec::new());
+    let mut missing = wasi_imports(module)?;
+
+    // Read the base: count its types and functions, name the host in its imports, and strike off what it exports.
+    let mut imports = ImportSection::new();
+    let mut types = 0;
+    let mut functions = 0;
+    let mut sections = Vec::new();
     for payload in Parser::new(0).parse_all(BASE) {
         let payload = payload?;
-        sections.extend(payload.as_section());
+        if let Some(section) = payload.as_section() {
+            sections.push(section);
+        }
         match payload {
             Payload::TypeSection(section) => types = section.count(),
             Payload::FunctionSection(section) => functions += section.count(),
             Payload::ImportSection(section) => {
                 for import in section.into_imports() {
                     let import = import?;
-                    functions += u32::from(matches!(import.ty, TypeRef::Func(_)));
+                    if matches!(import.ty, TypeRef::Func(_)) {
+                        functions += 1;
+                    }
                     let from = if import.module == HOST { world.host } else { import.module };
                     imports.import(from, import.name, RoundtripReencoder.entity_type(import.ty)?);
                 }
             }
             Payload::ExportSection(section) => {
-                section.into_iter().try_for_each(|export| export.map(|export| drop(missing.remove(export.name))))?;
+                for export in section {
+                    missing.remove(export?.name);
+                }
             }
             _ => {}
         }
     }
 
-    let (additions, mut stub) = (entries(&missing, types, functions)?, Module::new());
+    // Copy the base, and append a failing function for each import that it lacks.
+    let additions = entries(&missing, types, functions)?;
+    let mut stub = Module::new();
     for (id, range) in sections {
+        if id == u8::from(SectionId::Import) {
+            stub.section(&imports);
+            continue;
+        }
         let mut data = BASE[range].to_vec();
         if let Some((_, added)) = additions.iter().find(|(section, _)| u8::from(*section) == id) {
-            let (mut reader, mut count) = (BinaryReader::new(&data, 0), Vec::new());
-            (reader.read_var_u32()? as usize + missing.len()).encode(&mut count);
-            data = [&count, &data[reader.current_position()..], added].concat();
+            // A section starts with the number of its entries.
+            let mut reader = BinaryReader::new(&data, 0);
+            let count = reader.read_var_u32()? as usize + missing.len();
+            let mut encoded_count = Vec::new();
+            count.encode(&mut encoded_count);
+            data = [&encoded_count, &data[reader.current_position()..], added].concat();
         }
-        if id == u8::from(SectionId::Import) {
-            stub.section(&imports)
-        } else {
-            stub.section(&RawSection { id, data: &data })
-        };
+        stub.section(&RawSection { id, data: &data });
     }
     Ok(stub.finish())
 }
@@ -81,16 +97,20 @@ fn entries(failing: &BTreeMap<&str, FuncType>, types: u32, functions: u32) -> Re
     Ok(sections)
 }
 
+/// Returns the name and the signature of each WASI function that a module imports.
 fn wasi_imports(module: &[u8]) -> wasmparser::Result<BTreeMap<&str, FuncType>> {
-    let (mut types, mut imports) = (Vec::new(), BTreeMap::new());
+    let mut types: Vec<FuncType> = Vec::new();
+    let mut imports = BTreeMap::new();
     for payload in Parser::new(0).parse_all(module) {
         match payload? {
             Payload::TypeSection(section) => types = section.into_iter_err_on_gc_types().collect::<Result<_, _>>()?,
             Payload::ImportSection(section) => {
                 for import in section.into_imports() {
                     let import = import?;
-                    if let (WASI, TypeRef::Func(index)) = (import.module, import.ty) {
-                        imports.extend(types.get(index as usize).map(|found: &FuncType| (import.name, found.clone())));
+                    if let (WASI, TypeRef::Func(index)) = (import.module, import.ty)
+                        && let Some(signature) = types.get(index as usize)
+                    {
+                        imports.insert(import.name, signature.clone());
                     }
                 }
             }

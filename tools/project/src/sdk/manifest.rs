@@ -31,9 +31,13 @@ pub struct Manifest {
 /// mark, and neither counts.
 pub fn digest(content: &[u8]) -> String {
     let mut hasher = Sha256::new();
-    for line in content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(content).split_inclusive(|byte| *byte == b'\n') {
+    let content = content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(content);
+    for line in content.split_inclusive(|byte| *byte == b'\n') {
         match line.strip_suffix(b"\r\n") {
-            Some(text) => [text, b"\n"].iter().for_each(|part| hasher.update(part)),
+            Some(text) => {
+                hasher.update(text);
+                hasher.update(b"\n");
+            }
             None => hasher.update(line),
         }
     }
@@ -71,9 +75,10 @@ impl Manifest {
 
     /// Compares the numbers of two versions, without suffixes such as `-rc.1`.
     pub fn is_newer_than(&self, other: &Manifest) -> bool {
-        let numbers = |version: &str| Vec::from_iter(version.split(['.', '-', '+']).take(3).map(|it| it.parse().ok()));
-        let [own, other]: [Vec<Option<u64>>; 2] = [numbers(&self.version), numbers(&other.version)];
-        own > other
+        let numbers = |version: &str| -> Vec<Option<u64>> {
+            version.split(['.', '-', '+']).take(3).map(|number| number.parse().ok()).collect()
+        };
+        numbers(&self.version) > numbers(&other.version)
     }
 }
 

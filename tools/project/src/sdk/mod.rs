@@ -34,27 +34,37 @@ pub fn locate(language: Language, project: &Path) -> PathBuf {
         Language::TypeScript => vec!["node_modules/lockstep-sdk".into()],
         Language::Python => {
             let versions = fs::read_dir(project.join(".venv/lib")).into_iter().flatten().flatten();
-            versions.map(|it| Path::new(".venv/lib").join(it.file_name()).join("site-packages/lockstep")).collect()
+            let package = |version| Path::new(".venv/lib").join(version).join("site-packages/lockstep");
+            versions.map(|entry| package(entry.file_name())).collect()
         }
         Language::Rust | Language::Go => Vec::new(),
     };
-    [COPY.into()].into_iter().chain(packages).find(|path| project.join(path).is_dir()).unwrap_or(COPY.into())
+    let mut candidates = [COPY.into()].into_iter().chain(packages);
+    candidates.find(|path| project.join(path).is_dir()).unwrap_or(COPY.into())
 }
 
 /// Returns a warning if the project's SDK lacks the fixes of this program's, or is newer than this program.
 pub fn warning(language: Language, project: &Path) -> Option<String> {
     let place = locate(language, project);
+    let directory = project.join(&place);
+    let found = Found::read(language, &directory).ok()?;
     // The examples link to the SDK's source.
-    let found = Found::read(language, &project.join(&place)).ok().filter(|_| !project.join(&place).is_symlink())?;
-    let (origin, shown) = (found.origin.as_ref()?, place.display());
+    if directory.is_symlink() {
+        return None;
+    }
+    let origin = found.origin.as_ref()?;
+    if *origin == found.current {
+        return None;
+    }
+
+    let shown = place.display();
     if origin.is_newer_than(&found.current) {
         let version = &origin.version;
         return Some(format!("the SDK in {shown}/ is version {version}, but this program is {VERSION}; upgrade it"));
     }
     let remedy = if place == Path::new(COPY) { "run `lockstep machine update-sdk`" } else { "install that package" };
     let age = if origin.version == VERSION { "an earlier build" } else { &format!("version {}", origin.version) };
-    (*origin != found.current)
-        .then(|| format!("the SDK in {shown}/ is {age}, and lacks the fixes of version {VERSION}; {remedy}"))
+    Some(format!("the SDK in {shown}/ is {age}, and lacks the fixes of version {VERSION}; {remedy}"))
 }
 
 /// An SDK in a project.
@@ -74,8 +84,9 @@ impl Found {
         files.remove(manifest::FILE);
         let current = Manifest::of(VERSION, &template::sdk(language));
         let own = fs::read_to_string(directory.join(manifest::FILE)).ok().and_then(|text| Manifest::parse(&text));
+        // A copy without a manifest is taken for the known version with which it shares the most files.
         let origin = own.or_else(|| {
-            let matches = |it: &Manifest| files.iter().filter(|(path, digest)| it.has(path, digest)).count();
+            let matches = |known: &Manifest| files.iter().filter(|(path, digest)| known.has(path, digest)).count();
             let known = Manifest::released(language).into_iter().chain([current.clone()]);
             known.max_by_key(matches).filter(|closest| matches(closest) > 0)
         });
@@ -86,10 +97,12 @@ impl Found {
 fn read_digests(directory: &Path, prefix: &str, files: &mut BTreeMap<String, String>) -> Result<(), Error> {
     for entry in fs::read_dir(directory).map_err(Error::io("open", directory))? {
         let entry = entry.map_err(Error::io("read", directory))?;
-        let (path, name) = (entry.path(), entry.file_name().display().to_string());
+        let path = entry.path();
+        let name = entry.file_name().display().to_string();
         let kind = entry.file_type().map_err(Error::io("read", &path))?;
         if kind.is_file() {
-            files.insert(format!("{prefix}{name}"), digest(&fs::read(&path).map_err(Error::io("read", &path))?));
+            let content = fs::read(&path).map_err(Error::io("read", &path))?;
+            files.insert(format!("{prefix}{name}"), digest(&content));
         } else if !kind.is_dir() {
             files.insert(format!("{prefix}{name}"), String::new());
         } else if !GENERATED.contains(&name.as_str()) {

@@ -33,41 +33,62 @@ pub struct Updated {
 /// The project has no copy. Or, without `force`, the copy has edits or is newer. Nothing has been changed then. After a
 /// failed write, another update completes this one.
 pub fn update_sdk(directory: &Path, force: bool) -> Result<Updated, Error> {
-    let language = Language::detect(&directory.canonicalize().map_err(Error::io("open", directory))?)?;
+    let absolute = directory.canonicalize().map_err(Error::io("open", directory))?;
+    let language = Language::detect(&absolute)?;
     let copy = directory.join(COPY);
-    if !copy.symlink_metadata().is_ok_and(|it| it.is_dir()) {
+    if !copy.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
         return Err(Error::NoSdkCopy(copy));
     }
     let Found { files: present, origin, current } = Found::read(language, &copy)?;
-    if let Some(newer) = origin.as_ref().filter(|origin| origin.is_newer_than(&current) && !force) {
-        return Err(Error::NewerSdk(newer.version.clone()));
+    if !force
+        && let Some(origin) = &origin
+        && origin.is_newer_than(&current)
+    {
+        return Err(Error::NewerSdk(origin.version.clone()));
     }
+
+    // Sort the SDK's files into those that one of the two versions has, and those that the user has edited.
     let known = || origin.iter().chain([&current]);
-    // A link in the place of a directory counts too.
-    let is_sdk = |path: &str| known().any(|it| it.files.keys().any(|own| Path::new(own).starts_with(path)));
-    let (intact, edited): (Vec<_>, Vec<_>) = (present.iter().filter(|(path, _)| is_sdk(path)))
-        .partition(|(path, digest)| known().any(|it| it.has(path, digest)));
-    let edited = Vec::from_iter(edited.into_iter().map(|(path, _)| path.clone()));
+    let mut intact = Vec::new();
+    let mut edited = Vec::new();
+    for (path, digest) in &present {
+        // A link in the place of a directory counts too.
+        let is_sdk = known().any(|version| version.files.keys().any(|own| Path::new(own).starts_with(path)));
+        if !is_sdk {
+            continue;
+        }
+        if known().any(|version| version.has(path, digest)) {
+            intact.push(path);
+        } else {
+            edited.push(path.clone());
+        }
+    }
     if !edited.is_empty() && !force {
         return Err(Error::EditedSdk(edited));
     }
 
-    let backup = (!edited.is_empty()).then(|| set_aside(directory, &edited)).transpose()?;
+    let backup = if edited.is_empty() { None } else { Some(set_aside(directory, &edited)?) };
+    // An edited file that this version has too is counted below, when it is written again.
     let mut changed = edited.iter().filter(|path| !current.files.contains_key(*path)).count();
-    for (path, _) in intact.into_iter().filter(|(path, _)| !current.files.contains_key(*path)) {
+    for path in intact.into_iter().filter(|path| !current.files.contains_key(*path)) {
         fs::remove_file(copy.join(path)).map_err(Error::io("remove", copy.join(path)))?;
         changed += 1;
     }
     // The manifest comes last, so that the files of an interrupted update do not look edited.
     for (name, content) in files(language) {
         let path = copy.join(&name);
-        if !fs::read(&path).is_ok_and(|old| digest(&old) == digest(&content)) {
-            create_parent(&path)?;
-            replace(&path, &content).map_err(Error::io("write", &path))?;
-            changed += usize::from(name != manifest::FILE);
+        let is_up_to_date = fs::read(&path).is_ok_and(|old| digest(&old) == digest(&content));
+        if is_up_to_date {
+            continue;
+        }
+        create_parent(&path)?;
+        replace(&path, &content).map_err(Error::io("write", &path))?;
+        if name != manifest::FILE {
+            changed += 1;
         }
     }
-    Ok(Updated { language, previous: origin.map(|it| it.version), version: VERSION, changed, edited, backup })
+    let previous = origin.map(|origin| origin.version);
+    Ok(Updated { language, previous, version: VERSION, changed, edited, backup })
 }
 
 /// Moves files of the copy into a new directory, which the compilers and Git ignore.
@@ -75,7 +96,8 @@ fn set_aside(project: &Path, paths: &[String]) -> Result<PathBuf, Error> {
     let mut names = (1..).map(|number| project.join(format!(".lockstep/sdk-edits.{number}")));
     let backup = names.find(|path| path.symlink_metadata().is_err()).expect("the numbers do not end");
     for path in paths {
-        let (from, to) = (project.join(COPY).join(path), backup.join(path));
+        let from = project.join(COPY).join(path);
+        let to = backup.join(path);
         create_parent(&to)?;
         // The two directories may be on different file systems.
         let moved = fs::rename(&from, &to).or_else(|_| fs::copy(&from, &to).and_then(|_| fs::remove_file(&from)));
@@ -85,5 +107,6 @@ fn set_aside(project: &Path, paths: &[String]) -> Result<PathBuf, Error> {
 }
 
 fn create_parent(path: &Path) -> Result<(), Error> {
-    path.parent().map_or(Ok(()), |parent| fs::create_dir_all(parent).map_err(Error::io("create", parent)))
+    let Some(parent) = path.parent() else { return Ok(()) };
+    fs::create_dir_all(parent).map_err(Error::io("create", parent))
 }

@@ -47,14 +47,17 @@ pub fn add_source_map(module: Vec<u8>, import_paths: &[&str]) -> Vec<u8> {
 }
 
 fn source_map(module: &[u8], import_paths: &[&str]) -> Option<SourceMap> {
-    let (mut builder, mut memory) = (Builder::default(), Vec::new());
+    // Build the initial memory from the data segments, because the tables refer to each other by address.
+    let mut builder = Builder::default();
+    let mut memory = Vec::new();
     let mut layout = GoLayout { frames: Vec::new(), main_goroutine: 0 };
     for payload in Parser::new(0).parse_all(module) {
         match payload.ok()? {
             Payload::ImportSection(imports) => builder.map.imported_functions = count_functions(imports),
             Payload::FunctionSection(functions) => layout.frames = vec![(0, 0); functions.count() as usize],
             Payload::GlobalSection(globals) => {
-                layout.main_goroutine = constant(&globals.into_iter().nth(GOROUTINE)?.ok()?.init_expr)?;
+                let goroutine = globals.into_iter().nth(GOROUTINE)?.ok()?;
+                layout.main_goroutine = constant(&goroutine.init_expr)?;
             }
             Payload::DataSection(segments) => {
                 for segment in segments.into_iter().flatten() {
@@ -67,14 +70,21 @@ fn source_map(module: &[u8], import_paths: &[&str]) -> Option<SourceMap> {
             _ => {}
         }
     }
+
     let tables = Tables::find(&memory, import_paths)?;
     let mut next = 0;
-    for entry in (0..tables.count).map(|index| tables.functions + 8 * index) {
-        let function = tables.function_at(entry).filter(|function| *function >= next)?;
+    for index in 0..tables.count {
+        // An entry has two 32-bit offsets: that of the function's code, and that of its `_func` record.
+        let entry = tables.functions + 8 * index;
+        let function = tables.function_at(entry)?;
+        // The builder needs the functions in order.
+        if function < next {
+            return None;
+        }
         let record = tables.functions + tables.number(entry + 4)?;
         let sizes = tables.values(record + FRAME_SIZES)?;
-        *layout.frames.get_mut(function)? =
-            sizes.iter().find(|(_, bytes)| *bytes > 0).map_or((0, 0), |&(start, bytes)| (start, bytes as u32));
+        let first_frame = sizes.iter().find(|(_, bytes)| *bytes > 0);
+        *layout.frames.get_mut(function)? = first_frame.map_or((0, 0), |&(start, bytes)| (start, bytes as u32));
         tables.add_rows(&mut builder, function as u32, record)?;
         next = function + 1;
     }
@@ -101,10 +111,16 @@ type Values = Vec<(u32, i32)>;
 impl<'a> Tables<'a> {
     /// Finds `moduledata`, which starts with the addresses of the header and of the names.
     fn find(memory: &'a [u8], import_paths: &'a [&'a str]) -> Option<Self> {
-        let word =
-            |at: usize| Some(u32::try_from(u64::from_le_bytes(*memory.get(at..)?.first_chunk()?)).ok()? as usize);
+        let word = |at: usize| {
+            let bytes = memory.get(at..)?.first_chunk()?;
+            Some(u32::try_from(u64::from_le_bytes(*bytes)).ok()? as usize)
+        };
         (0..memory.len()).step_by(8).find_map(|module| {
-            let header = word(module).filter(|at| memory.get(*at..).is_some_and(|rest| rest.starts_with(&HEADER)))?;
+            let header = word(module)?;
+            if !memory.get(header..)?.starts_with(&HEADER) {
+                return None;
+            }
+            // From its byte 32 on, the header has the offset of each table, counted from the header itself.
             let table = |index: usize| Some(header + word(header + 32 + 8 * index)?);
             Some(Tables {
                 memory,
@@ -121,6 +137,7 @@ impl<'a> Tables<'a> {
         })
     }
 
+    /// Reads the 32-bit number at an address.
     fn number(&self, address: usize) -> Option<usize> {
         Some(u32::from_le_bytes(*self.memory.get(address..)?.first_chunk()?) as usize)
     }
@@ -129,61 +146,93 @@ impl<'a> Tables<'a> {
     fn function_at(&self, entry: usize) -> Option<usize> {
         let start = self.code + self.number(entry)?;
         // Older versions of Go give a whole address, and newer ones only its upper half.
-        (if start >> 16 >= FIRST_FUNCTION { start >> 16 } else { start }).checked_sub(FIRST_FUNCTION)
+        let upper_half = if start >> 16 >= FIRST_FUNCTION { start >> 16 } else { start };
+        upper_half.checked_sub(FIRST_FUNCTION)
     }
 
+    /// Reads the string at an address, which ends with a zero byte.
     fn text(&self, address: usize) -> Option<&'a str> {
-        str::from_utf8(self.memory.get(address..)?.split(|byte| *byte == 0).next()?).ok()
+        let bytes = self.memory.get(address..)?.split(|byte| *byte == 0).next()?;
+        str::from_utf8(bytes).ok()
     }
 
     /// Decodes the table whose offset is in this field. It has pairs of a change of the value and a length.
     fn values(&self, field: usize) -> Option<Values> {
-        let (offset, mut values) = (self.number(field)?, Vec::new());
+        let offset = self.number(field)?;
+        let mut values = Vec::new();
         if offset == 0 {
             return Some(values);
         }
         let mut reader = wasmparser::BinaryReader::new(self.memory.get(self.values + offset..)?, 0);
-        let (mut position, mut value) = (0u32, -1i32);
-        while let Some(change) = reader.read_var_u32().ok().filter(|change| *change != 0 || values.is_empty()) {
-            value = value.wrapping_add((change >> 1) as i32 ^ -((change & 1) as i32));
+        let mut position = 0u32;
+        let mut value = -1i32;
+        while let Ok(zigzag) = reader.read_var_u32() {
+            // A change of zero ends the table, except in the first pair.
+            if zigzag == 0 && !values.is_empty() {
+                break;
+            }
+            let change = (zigzag >> 1) as i32 ^ -((zigzag & 1) as i32);
+            value = value.wrapping_add(change);
             values.push((position, value));
-            position = position.checked_add(reader.read_var_u32().ok()?)?;
+            let length = reader.read_var_u32().ok()?;
+            position = position.checked_add(length)?;
         }
         Some(values)
     }
 
     /// Returns the relative path of a function's file, if that belongs to the project.
     fn own_file(&self, record: usize, index: usize) -> Option<&'a str> {
-        let path = self.text(self.files + self.number(self.units + 4 * (self.number(record + UNIT)? + index))?)?;
+        // A function numbers its files within its compilation unit.
+        let unit_start = self.number(record + UNIT)?;
+        let path_offset = self.number(self.units + 4 * (unit_start + index))?;
+        let path = self.text(self.files + path_offset)?;
         self.import_paths.iter().find_map(|prefix| path.strip_prefix(prefix)?.strip_prefix('/'))
     }
 
+    /// Adds a row for each position of a function at which its file, its line or its inlined call changes.
     fn add_rows(&self, builder: &mut Builder, function: u32, record: usize) -> Option<()> {
-        let (files, lines) = (self.values(record + FILES)?, self.values(record + LINES)?);
-        let (table_count, data_count) = (self.number(record + TABLE_COUNT)?, *self.memory.get(record + DATA_COUNT)?);
-        let (mut inlined, mut calls) = (Vec::new(), 0);
+        let files = self.values(record + FILES)?;
+        let lines = self.values(record + LINES)?;
+        let table_count = self.number(record + TABLE_COUNT)?;
+        let data_count = *self.memory.get(record + DATA_COUNT)?;
+        let mut inlined = Vec::new();
+        let mut calls = 0;
         if table_count > INLINED_CALL_TABLE && usize::from(data_count) > INLINED_CALLS {
             inlined = self.values(record + TABLES + 4 * INLINED_CALL_TABLE)?;
+            // The offsets of a function's data follow those of its tables.
             calls = self.function_data + self.number(record + TABLES + 4 * (table_count + INLINED_CALLS))?;
         }
-        let value = |values: &Values, position| {
-            usize::try_from(values[..values.partition_point(|(start, _)| *start <= position)].last()?.1).ok()
+
+        // A negative value stands for none, such as at a position that lies in no inlined call.
+        let value_at = |values: &Values, position| {
+            let begun = values.partition_point(|(start, _)| *start <= position);
+            let (_, value) = values[..begun].last()?;
+            usize::try_from(*value).ok()
         };
-        let call = |position| Some(calls + INLINED_CALL_BYTES * value(&inlined, position)?);
-        let frame = |position| {
-            let file = self.own_file(record, value(&files, position)?)?.into();
-            let name = self.text(self.names + self.number(call(position).map_or(record + NAME, |call| call + 4))?)?;
+        let inlined_call_at = |position| Some(calls + INLINED_CALL_BYTES * value_at(&inlined, position)?);
+        let caller_of = |position: &u32| Some(self.number(inlined_call_at(*position)? + 8)? as u32);
+        let frame_at = |position| {
+            let file = self.own_file(record, value_at(&files, position)?)?.into();
+            let name_field = match inlined_call_at(position) {
+                Some(call) => call + 4,
+                None => record + NAME,
+            };
+            let name = self.text(self.names + self.number(name_field)?)?;
             // The file shows the directory of the package.
             let function = name.rsplit('/').next()?.into();
-            Some(Frame { function, file, line: value(&lines, position)? as u32 })
+            Some(Frame { function, file, line: value_at(&lines, position)? as u32 })
         };
-        let mut positions: Vec<u32> = [&files, &lines, &inlined].into_iter().flatten().map(|it| it.0).collect();
+
+        let changes = [&files, &lines, &inlined].into_iter().flatten();
+        let mut positions: Vec<u32> = changes.map(|(position, _)| *position).collect();
         positions.sort_unstable();
         for position in positions.into_iter().filter(|position| *position < GoLayout::UNKNOWN_POSITION) {
-            let callers = iter::successors(Some(position), |inner| Some(self.number(call(*inner)? + 8)? as u32));
-            builder.add(function, position, &callers.take(INLINING_DEPTH_MAX).filter_map(frame).collect::<Vec<_>>());
+            let callers = iter::successors(Some(position), caller_of).take(INLINING_DEPTH_MAX);
+            let frames: Vec<Frame> = callers.filter_map(frame_at).collect();
+            builder.add(function, position, &frames);
         }
-        builder.add(function, GoLayout::UNKNOWN_POSITION, frame(0).map(|it| Frame { line: 0, ..it }).as_slice());
+        let without_line = frame_at(0).map(|frame| Frame { line: 0, ..frame });
+        builder.add(function, GoLayout::UNKNOWN_POSITION, without_line.as_slice());
         Some(())
     }
 }

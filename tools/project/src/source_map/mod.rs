@@ -25,16 +25,22 @@ struct Builder {
 impl Builder {
     /// Sets the frames, from the innermost, for the code from a position on. The places must come in order.
     fn add(&mut self, function: u32, position: u32, frames: &[Frame]) {
-        let frame = frames.iter().rev().fold(0, |caller, Frame { function, file, line }| {
+        // Number the frames from the outermost, because each refers to its caller. The number 0 stands for no frame.
+        let mut innermost = 0;
+        for Frame { function, file, line } in frames.iter().rev() {
             let text = if *line == 0 { format!("{function} ({file})") } else { format!("{function} ({file}:{line})") };
-            *self.numbers.entry(SourceFrame { text, caller }).or_insert_with_key(|frame| {
+            innermost = *self.numbers.entry(SourceFrame { text, caller: innermost }).or_insert_with_key(|frame| {
                 self.map.frames.push(frame.clone());
                 self.map.frames.len() as u32
-            })
-        });
-        let previous = self.map.rows.last().filter(|row| row.function == function).map_or(0, |row| row.frame);
-        if frame != previous {
-            self.map.rows.push(SourceRow { function, position, frame });
+            });
+        }
+
+        let previous = match self.map.rows.last() {
+            Some(row) if row.function == function => row.frame,
+            _ => 0,
+        };
+        if innermost != previous {
+            self.map.rows.push(SourceRow { function, position, frame: innermost });
         }
     }
 }

@@ -24,7 +24,8 @@ pub struct Library<'a> {
 
 /// Returns the module with a source map in place of its debug information and names, which depend on the directory.
 pub fn replace_debug_information(module: &[u8], library: &Library<'_>) -> Result<Vec<u8>, Error> {
-    let (mut stripped, mut parts) = (Module::new(), Parts::default());
+    let mut stripped = Module::new();
+    let mut parts = Parts::default();
     for payload in Parser::new(0).parse_all(module) {
         let payload = payload.map_err(Error::invalid_machine)?;
         let section = payload.as_section();
@@ -65,36 +66,45 @@ impl Parts<'_> {
         let lines = Lines { context: Context::from_dwarf(dwarf).ok()?, code_start: self.code_start, project };
         let mut builder = Builder::default();
         for (function, body) in (0..).zip(&self.bodies) {
-            let (start, mut offsets) = (body.range().start, Vec::new());
+            let start = body.range().start;
+            let mut offsets = Vec::new();
             let mut operators = body.get_operators_reader().ok()?;
             while !operators.eof() {
                 offsets.push(operators.read_with_offset().ok()?.1);
             }
+
             let mut entry = lines.frames(start)?;
             builder.add(function, 0, &entry);
             for (index, &offset) in offsets.iter().enumerate().filter(|(_, offset)| can_fail(module[**offset])) {
                 // A `loop` has the line of the code before it, so the first line that is surely inside takes its place.
-                let inside = offsets[index + 1..].iter().take_while(|_| module[offset] == LOOP);
-                let mut straight = inside.take_while(|offset| module[**offset] != END);
-                let located =
-                    straight.find(|offset| ![BLOCK, LOOP].contains(&module[**offset]) && lines.has_line(**offset));
-                let mut frames = lines.frames(*located.unwrap_or(&offset))?;
-                if module[offset] == LOOP && located.is_none() {
-                    frames.iter_mut().for_each(|frame| frame.line = 0);
+                let is_loop = module[offset] == LOOP;
+                let first_inside = if is_loop { lines.first_in_loop(module, &offsets[index + 1..]) } else { None };
+                let mut frames = lines.frames(first_inside.unwrap_or(offset))?;
+                if is_loop && first_inside.is_none() {
+                    forget_lines(&mut frames);
                 }
                 builder.add(function, (offset - start) as u32, &frames);
             }
             // Every path through the function leads to the check of steps at its end.
-            entry.iter_mut().for_each(|frame| frame.line = 0);
+            forget_lines(&mut entry);
             builder.add(function, (offsets.last()? - start) as u32, &entry);
         }
         Some(SourceMap { imported_functions: self.imported_functions, ..builder.map })
     }
 }
 
+/// Keeps only the function and the file of each frame.
+fn forget_lines(frames: &mut [Frame]) {
+    for frame in frames {
+        frame.line = 0;
+    }
+}
+
 /// Returns the project's directory as the compiler saw it. Cargo compiles nothing again after a project has moved.
 fn project_directory(dwarf: &Dwarf<EndianSlice<'_, LittleEndian>>, library: &Library<'_>) -> Option<PathBuf> {
-    let (mut headers, separator) = (dwarf.units(), format!("/@/{}.", library.name.replace('-', "_")));
+    // The name of a compilation unit starts with the crate's root file, and then has this text.
+    let separator = format!("/@/{}.", library.name.replace('-', "_"));
+    let mut headers = dwarf.units();
     while let Some(header) = headers.next().ok()? {
         let unit = dwarf.unit(header).ok()?;
         let [name, directory] = [unit.name, unit.comp_dir].map(|text| text.and_then(|text| text.to_string().ok()));
@@ -119,6 +129,19 @@ struct Lines<'a> {
 }
 
 impl Lines<'_> {
+    /// Returns the first instruction with a line among those that follow a `loop`, up to the next `end`.
+    fn first_in_loop(&self, module: &[u8], following: &[usize]) -> Option<usize> {
+        for &offset in following {
+            match module[offset] {
+                END => break,
+                BLOCK | LOOP => {}
+                _ if self.has_line(offset) => return Some(offset),
+                _ => {}
+            }
+        }
+        None
+    }
+
     fn has_line(&self, offset: usize) -> bool {
         let location = self.context.find_location((offset - self.code_start) as u64);
         location.is_ok_and(|location| location.is_some_and(|location| location.line.is_some()))
@@ -140,6 +163,7 @@ impl Lines<'_> {
     /// Returns the relative path of a file that belongs to the project, and not to its SDK or to Cargo.
     fn own_file<'a>(&self, path: &'a str) -> Option<&'a str> {
         let file = Path::new(path).strip_prefix(&self.project).ok()?.to_str()?;
-        (!["lockstep/", "target/", "vendor/", "."].iter().any(|prefix| file.starts_with(prefix))).then_some(file)
+        let is_foreign = ["lockstep/", "target/", "vendor/", "."].iter().any(|prefix| file.starts_with(prefix));
+        if is_foreign { None } else { Some(file) }
     }
 }

@@ -44,6 +44,7 @@ fn with_version(content: &[u8]) -> String {
     String::from_utf8_lossy(content).replace(&entry("0.0.0"), &entry(sdk::VERSION))
 }
 
+/// Returns the embedded files below a directory of the repository, with their paths relative to it.
 fn below(directory: &str) -> impl Iterator<Item = (&'static str, &'static [u8])> {
     FILES.iter().filter_map(move |(path, range)| Some((path.strip_prefix(directory)?, &CONTENT[range.clone()])))
 }

@@ -67,9 +67,12 @@ fn cached(name: &str, install: impl FnOnce(&Path) -> Result<(), Error>) -> Resul
         let partial = fs::create_dir_all(&cache).and_then(|()| tempfile::tempdir_in(&cache));
         let partial = partial.map_err(Error::io("create a directory in", &cache))?;
         install(partial.path())?;
-        let renamed = fs::rename(&partial, &directory);
-        renamed
-            .or_else(|error| if directory.is_dir() { Ok(()) } else { Err(Error::io("create", &directory)(error)) })?;
+        // A concurrent installation may have taken the name, and its directory is as good.
+        if let Err(error) = fs::rename(&partial, &directory)
+            && !directory.is_dir()
+        {
+            return Err(Error::io("create", &directory)(error));
+        }
     }
     Ok(directory)
 }
@@ -77,7 +80,8 @@ fn cached(name: &str, install: impl FnOnce(&Path) -> Result<(), Error>) -> Resul
 /// Returns the cache's directory for the base of an interpreter, which depends on these inputs. See
 /// [`crate::pack::interpreter`].
 fn cached_base(name: &str, inputs: &[&str], build: impl FnOnce(&Path) -> Result<(), Error>) -> Result<PathBuf, Error> {
-    cached(&format!("{name}-{}", &sha256(inputs.join("\0").as_bytes())[..12]), build)
+    let digest = sha256(inputs.join("\0").as_bytes());
+    cached(&format!("{name}-{}", &digest[..12]), build)
 }
 
 /// Returns a digest in hexadecimal.

@@ -20,9 +20,11 @@ const STANDARD_LIBRARY: Requirement =
 pub fn compile(project: &Path) -> Result<Vec<u8>, Error> {
     let mut rustc = Command::new(std::env::var_os("RUSTC").unwrap_or("rustc".into()));
     rustc.current_dir(project).args(["--print", "target-libdir", "--target", TARGET]);
-    if !Path::new(RUST.output("rustc", &mut rustc)?.trim_end()).is_dir() {
+    let library_directory = RUST.output("rustc", &mut rustc)?;
+    if !Path::new(library_directory.trim_end()).is_dir() {
         return Err(STANDARD_LIBRARY.missing());
     }
+
     let mut cargo = Command::new("cargo");
     cargo.current_dir(project).args(["build", "--lib", "--release", "--target", TARGET]);
     // The source map comes from the debug information, whatever the project's profile says. Line tables alone would
@@ -36,31 +38,37 @@ pub fn compile(project: &Path) -> Result<Vec<u8>, Error> {
              value, add \"{EXACT}\" to the features of lockstep-sdk in Cargo.toml"
         );
     }
+
     // Cargo reports the project's own library last.
-    let (module, message) =
-        messages.iter().rev().find_map(|message| Some((module_path(message)?, message))).ok_or_else(|| {
-            Error::invalid_machine("Cargo built no WebAssembly module; set `crate-type = [\"cdylib\"]` under [lib]")
-        })?;
+    let Some((module, message)) = messages.iter().rev().find_map(|message| Some((module_path(message)?, message)))
+    else {
+        return Err(Error::invalid_machine(
+            "Cargo built no WebAssembly module; set `crate-type = [\"cdylib\"]` under [lib]",
+        ));
+    };
     let [name, source] = ["name", "src_path"].map(|field| message["target"][field].as_str().unwrap_or_default());
     let library = Library { name, source: Path::new(source).strip_prefix(project).unwrap_or("src/lib.rs".as_ref()) };
-    pack::pack(replace_debug_information(&read(&module)?, &library)?)
+    let with_source_map = replace_debug_information(&read(&module)?, &library)?;
+    pack::pack(with_source_map)
 }
 
 /// Returns whether Cargo reports an SDK that offers [`EXACT`], but was built without it.
 fn is_inexact_sdk(message: &Value) -> bool {
-    message["target"]["name"] == "lockstep"
-        && message["features"].as_array().is_some_and(|features| !features.contains(&EXACT.into()))
-        && message["manifest_path"]
-            .as_str()
-            .and_then(|it| fs::read_to_string(it).ok())
-            .is_some_and(|it| it.contains(EXACT))
+    let is_sdk = message["target"]["name"] == "lockstep";
+    let lacks_feature = message["features"].as_array().is_some_and(|features| !features.contains(&EXACT.into()));
+    if !is_sdk || !lacks_feature {
+        return false;
+    }
+    let Some(manifest_path) = message["manifest_path"].as_str() else { return false };
+    fs::read_to_string(manifest_path).is_ok_and(|manifest| manifest.contains(EXACT))
 }
 
 /// Returns whether the source calls `put_json`, and has a type that serde decodes through a buffer.
 fn may_store_inexactly(directory: &Path) -> bool {
-    let (mut source, mut paths) = (String::new(), vec![directory.to_owned()]);
+    let mut source = String::new();
+    let mut paths = vec![directory.to_owned()];
     while let Some(path) = paths.pop() {
-        if path.extension().is_some_and(|it| it == "rs") {
+        if path.extension().is_some_and(|extension| extension == "rs") {
             source += &fs::read_to_string(&path).unwrap_or_default();
         } else if !path.is_symlink() {
             paths.extend(fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path()));

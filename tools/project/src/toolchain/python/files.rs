@@ -15,7 +15,7 @@ use std::{fs, str};
 use sha2::{Digest, Sha256};
 use wasmtime::{Result, bail};
 
-use crate::pack::interpreter::Outside;
+use crate::pack::interpreter::LoaderHost;
 use crate::toolchain::sha256;
 
 /// componentize-py links such a file into the component, or generates code for it.
@@ -55,7 +55,8 @@ impl Files {
     fn resolve(&self, path: &Path, follows_link: bool) -> io::Result<PathBuf> {
         let mut parts = path.components().skip_while(|part| matches!(part, Component::RootDir | Component::CurDir));
         let mount = parts.next().and_then(|name| self.mounts.get(name.as_os_str().to_str()?));
-        let (mount, rest) = (mount.ok_or(ErrorKind::NotFound)?, PathBuf::from_iter(parts));
+        let mount = mount.ok_or(ErrorKind::NotFound)?;
+        let rest = PathBuf::from_iter(parts);
         let real = match (rest.parent(), rest.file_name()) {
             (Some(parent), Some(name)) if !follows_link => mount.join(parent).canonicalize()?.join(name),
             _ => mount.join(rest).canonicalize()?,
@@ -70,13 +71,17 @@ impl Files {
             "random" => {
                 let size: u16 = path.to_string_lossy().parse().map_err(|_| ErrorKind::Unsupported)?;
                 let mut bytes = vec![0; size.into()];
-                fs::File::open("/dev/urandom")?.read_exact(&mut bytes).map(|()| bytes)
+                fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+                Ok(bytes)
             }
             "read" => fs::read(self.resolve(path, true)?),
             "list" => list(&self.resolve(path, true)?),
             "stat" | "lstat" => {
-                let it = fs::symlink_metadata(self.resolve(path, question == "stat")?)?;
-                Ok(format!("{} {} {} {} {}", it.mode(), it.ino(), it.size(), it.mtime(), it.mtime_nsec()).into())
+                let follows_link = question == "stat";
+                let stat = fs::symlink_metadata(self.resolve(path, follows_link)?)?;
+                let text =
+                    format!("{} {} {} {} {}", stat.mode(), stat.ino(), stat.size(), stat.mtime(), stat.mtime_nsec());
+                Ok(text.into())
             }
             "code" => self.code(path),
             _ => Err(ErrorKind::Unsupported.into()),
@@ -87,12 +92,15 @@ impl Files {
     fn code(&mut self, path: &Path) -> io::Result<Vec<u8>> {
         let source = fs::read(self.resolve(path, true)?)?;
         self.compiling = Sha256::digest(&source).into();
-        let kept = fs::read(self.bytecode_of(path.as_os_str().as_bytes())).unwrap_or_default();
-        let intact = kept.strip_prefix(&self.compiling).and_then(|rest| rest.split_first_chunk::<32>());
-        Ok(match intact.filter(|(digest, bytecode)| Sha256::digest(bytecode)[..] == digest[..]) {
-            Some((_, bytecode)) => [b"b", bytecode].concat(),
-            None => [b"s", &source[..]].concat(),
-        })
+        let cached = fs::read(self.bytecode_of(path.as_os_str().as_bytes())).unwrap_or_default();
+        // The bytecode counts only if it comes from this source, and matches its own digest.
+        if let Some(rest) = cached.strip_prefix(&self.compiling)
+            && let Some((digest, bytecode)) = rest.split_first_chunk::<32>()
+            && Sha256::digest(bytecode)[..] == digest[..]
+        {
+            return Ok([b"b", bytecode].concat());
+        }
+        Ok([b"s", &source[..]].concat())
     }
 
     fn bytecode_of(&self, path: &[u8]) -> PathBuf {
@@ -113,15 +121,17 @@ fn list(directory: &Path) -> io::Result<Vec<u8>> {
     Ok(names)
 }
 
-impl Outside for Files {
+impl LoaderHost for Files {
     fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         let mut words = key.splitn(2, |byte| *byte == b' ');
-        let (question, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let question = words.next().unwrap_or_default();
+        let subject = words.next().unwrap_or_default();
         if question == b"warn" {
-            self.warnings += &format!("warning: {}\n", String::from_utf8_lossy(path));
+            self.warnings += &format!("warning: {}\n", String::from_utf8_lossy(subject));
             return Ok(Some(b"=".into()));
         }
-        Ok(Some(match self.answer(str::from_utf8(question)?, Path::new(OsStr::from_bytes(path))) {
+        let answer = self.answer(str::from_utf8(question)?, Path::new(OsStr::from_bytes(subject)));
+        Ok(Some(match answer {
             Ok(result) => [b"=", &result[..]].concat(),
             Err(error) => match error.kind() {
                 ErrorKind::NotFound => "ENOENT".into(),
@@ -141,7 +151,9 @@ impl Outside for Files {
             fs::write(&file, [&self.compiling[..], &Sha256::digest(bytecode), bytecode].concat())?;
             Ok(file.into_temp_path().persist(self.bytecode_of(path))?)
         };
-        self.compiled_bytes += keep().map_or(0, |()| bytecode.len());
+        if keep().is_ok() {
+            self.compiled_bytes += bytecode.len();
+        }
         Ok(())
     }
 }

@@ -54,8 +54,12 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
         // The SDK puts this subdirectory at the end of the search path, after the project's packages.
         search_path.push(package("tzdata", TZDATA_VERSION, "lockstep_defaults")?);
     }
-    let own_environment = Some(project.join(".venv")).filter(|path| path.is_dir());
-    let environment = own_environment.or_else(|| env::var_os("VIRTUAL_ENV").map(|path| project.join(path)));
+    let own_environment = project.join(".venv");
+    let environment = if own_environment.is_dir() {
+        Some(own_environment)
+    } else {
+        env::var_os("VIRTUAL_ENV").map(|path| project.join(path))
+    };
 
     if world == World::V0_3 {
         let base =
@@ -66,6 +70,7 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
             loaded => return Ok(loaded?),
         }
     }
+
     write(scratch, "lockstep_entry.py", ENTRY)?;
     let component = scratch.join("component.wasm");
     componentize(project, "lockstep_entry", &wit, &search_path, environment.as_deref(), &component)?;
@@ -87,7 +92,8 @@ fn load(base: &Path, roots: &[PathBuf]) -> Result<Vec<u8>, Failure> {
 /// Fills a directory with the base, and with the files that the loader copies out of componentize-py.
 fn build_base(project: &Path, directory: &Path, wit: &str) -> Result<(), Error> {
     // An empty environment keeps the user's packages out of the base.
-    let (environment, empty) = (directory.join("empty"), directory.join("empty/lib/site-packages"));
+    let environment = directory.join("empty");
+    let empty = directory.join("empty/lib/site-packages");
     fs::create_dir_all(&empty).map_err(Error::io("create", &empty))?;
     write(directory, "lockstep_loader.py", LOADER)?;
     // The SDK takes a module in the first directory for one of the project's.
@@ -107,9 +113,13 @@ fn componentize(
 ) -> Result<(), Error> {
     let tools = package("componentize-py", COMPONENTIZE_VERSION, "")?;
     let mut command = Command::new("python3");
-    command.current_dir(project).env("PYTHONPATH", &tools).envs(environment.map(|path| ("VIRTUAL_ENV", path)));
+    command.current_dir(project).env("PYTHONPATH", &tools);
+    if let Some(environment) = environment {
+        command.env("VIRTUAL_ENV", environment);
+    }
     command.arg(tools.join("bin/componentize-py")).args(["--quiet", "--world", "machine", "--wit-path"]);
-    command.arg(write(&search_path[1], "machine.wit", wit)?).args(["componentize", "--stub-wasi"]);
+    let wit_path = write(&search_path[1], "machine.wit", wit)?;
+    command.arg(wit_path).args(["componentize", "--stub-wasi"]);
     for directory in search_path {
         command.arg("--python-path").arg(directory);
     }
@@ -120,9 +130,12 @@ fn componentize(
 /// environment, else those of Pipenv, else those of `python3`.
 fn site_packages(project: &Path, environment: Option<&Path>) -> Vec<PathBuf> {
     let ask = |program: &str, arguments: &[&str]| -> Vec<PathBuf> {
-        let output = Command::new(program).args(arguments).current_dir(project).output().ok();
-        let text = output.filter(|output| output.status.success()).map(|output| output.stdout).unwrap_or_default();
-        String::from_utf8_lossy(&text).lines().map(PathBuf::from).collect()
+        match Command::new(program).args(arguments).current_dir(project).output() {
+            Ok(output) if output.status.success() => {
+                String::from_utf8_lossy(&output.stdout).lines().map(PathBuf::from).collect()
+            }
+            _ => Vec::new(),
+        }
     };
     let inside = |environment: &Path| {
         let versions = fs::read_dir(environment.join("lib")).into_iter().flatten().flatten().map(|entry| entry.path());

@@ -34,7 +34,7 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
     }
     let sdk = project.join(sdk::locate(Language::TypeScript, project));
     let world = World::of_sdk(&sdk.join("component.ts"), ["onAnswer", "answerDetails"]);
-    let web = (world != World::V0_1).then(|| install(WEB_DIRECTORY, WEB_PACKAGES)).transpose()?;
+    let web = if world == World::V0_1 { None } else { Some(install(WEB_DIRECTORY, WEB_PACKAGES)?) };
     let build = write(scratch, "build.mjs", include_str!("build.mjs"))?;
     let wit = world.wit_for_sdk(&sdk.join("stack.ts"));
     let wit_path = write(scratch, "machine.wit", &wit)?;
@@ -49,6 +49,7 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
         node("component", &output)?;
         return read(&output);
     }
+
     node("scripts", &output)?;
     let base = cached_base("quickjs", &[COMPILERS[0], LOADER, &wit], |directory| {
         write(scratch, "loader.js", LOADER)?;
@@ -56,7 +57,9 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
     })?;
     let scripts = String::from_utf8_lossy(&read(&output)?).into_owned();
     let scripts: Vec<&str> = scripts.splitn(2, '\n').collect();
-    Ok(interpreter::load(&read(&base.join("base.wasm"))?, &scripts, ())?.0)
+    let base_component = read(&base.join("base.wasm"))?;
+    let (component, ()) = interpreter::load(&base_component, &scripts, ())?;
+    Ok(component)
 }
 
 /// Returns a directory in the cache that has these packages.
