@@ -4,7 +4,6 @@
 //! discount only its own vote that way. If it pretends to vote, the correct ones report that nothing is committed.
 
 use lockstep_client::{NotReadyCode, WarningKind};
-use lockstep_types::{ReplicaId, Slot};
 
 use crate::text::one_line;
 use crate::view::{self, Row, agreement};
@@ -13,37 +12,63 @@ use crate::view::{self, Row, agreement};
 pub fn outage(rows: &[Row], name: impl Fn(&Row) -> String) -> Option<String> {
     let configuration = &view::membership(rows)?.configuration;
     let leader = view::leader(rows);
-    // Any reconciled Byzantine status has the connections that f+1 voters see.
-    let agreed = rows.iter().filter_map(Row::status).find(|it| agreement::is_byzantine(rows) && !it.members.is_empty());
-    let members = agreed.or(leader.map(|(_, status)| status)).map_or(&[][..], |status| &status.members);
-    let obstacle = |(slot, replica): (&Slot, &ReplicaId)| {
-        let row = rows.iter().find(|row| row.replica == Some(*replica) && row.status().is_some());
-        let leads = leader.is_some_and(|(_, status)| status.replica == *replica);
-        let is_cut_off = !leads && members.iter().any(|member| member.slot == *slot && !member.connected);
-        let cause = row.and_then(inability).or(is_cut_off.then_some("is not connected to the leader"));
-        Some(format!("{}: {}", row.map_or(slot.to_string(), &name), one_line(cause.or(row.and_then(stall))?)))
-    };
-    let obstacles: Vec<String> = configuration.voters().iter().filter_map(obstacle).collect();
-    let (voters, quorum) = (configuration.voters().len(), configuration.quorum());
-    let ready = agreement::reports(rows).count(|row| row.status().is_some_and(|status| status.is_ready()));
-    // In the crash model, only the leader commits, and its followers may not know that anything waits.
-    let is_leader_stalled = agreed.is_none() && leader.is_some_and(|(row, _)| stall(row).is_some());
-    if voters - obstacles.len() < quorum || is_leader_stalled {
-        Some(format!("no quorum makes progress ({quorum} of {voters} voters are needed); {}", obstacles.join("; ")))
-    } else {
-        (!agreement::is_ready(rows)).then(|| format!("{ready} of {voters} voters are ready to serve requests"))
+
+    // Any reconciled Byzantine status has the connections that f+1 voters see. Otherwise the leader's are used.
+    let mut reconciled = None;
+    if agreement::is_byzantine(rows) {
+        reconciled = rows.iter().filter_map(Row::status).find(|status| !status.members.is_empty());
     }
+    let members = match (reconciled, leader) {
+        (Some(status), _) | (None, Some((_, status))) => status.members.as_slice(),
+        (None, None) => &[],
+    };
+
+    // List the voters that do not help to commit, each with its most specific cause.
+    let mut obstacles: Vec<String> = Vec::new();
+    for (slot, replica) in configuration.voters() {
+        let row = rows.iter().find(|row| row.replica == Some(*replica) && row.status().is_some());
+        let is_leader = leader.is_some_and(|(_, status)| status.replica == *replica);
+        let is_cut_off = !is_leader && members.iter().any(|member| member.slot == *slot && !member.connected);
+        let cause = if let Some(cause) = row.and_then(why_cannot_vote) {
+            cause
+        } else if is_cut_off {
+            "is not connected to the leader"
+        } else if let Some(cause) = row.and_then(why_stalled) {
+            cause
+        } else {
+            continue;
+        };
+        let voter = row.map_or(slot.to_string(), &name);
+        obstacles.push(format!("{voter}: {}", one_line(cause)));
+    }
+
+    let voters = configuration.voters().len();
+    let quorum = configuration.quorum();
+    let lacks_quorum = voters - obstacles.len() < quorum;
+    // In the crash model, only the leader commits, and its followers may not know that anything waits.
+    let is_leader_stalled = reconciled.is_none() && leader.is_some_and(|(row, _)| why_stalled(row).is_some());
+    if lacks_quorum || is_leader_stalled {
+        let causes = obstacles.join("; ");
+        return Some(format!("no quorum makes progress ({quorum} of {voters} voters are needed); {causes}"));
+    }
+    if !agreement::is_ready(rows) {
+        let ready = agreement::reports(rows).count(|row| row.status().is_some_and(|status| status.is_ready()));
+        return Some(format!("{ready} of {voters} voters are ready to serve requests"));
+    }
+    None
 }
 
 /// Returns whether a quorum of the voters has answered and can vote, so that the verdict needs no report about others.
 pub fn has_seen_quorum(rows: &[Row]) -> bool {
-    let Some(configuration) = view::membership(rows).map(|it| &it.configuration) else { return false };
-    let able = rows.iter().filter(|row| inability(row).is_none()).filter_map(Row::status);
-    able.filter(|status| agreement::votes(status, configuration)).count() >= configuration.quorum()
+    let Some(membership) = view::membership(rows) else { return false };
+    let configuration = &membership.configuration;
+    let able_to_vote = rows.iter().filter(|row| why_cannot_vote(row).is_none()).filter_map(Row::status);
+    let able_voters = able_to_vote.filter(|status| agreement::votes(status, configuration)).count();
+    able_voters >= configuration.quorum()
 }
 
 /// Returns why a replica cannot vote. One that lags or is fenced still can.
-fn inability(row: &Row) -> Option<&str> {
+fn why_cannot_vote(row: &Row) -> Option<&str> {
     use NotReadyCode::{DiskStalled, RecoveringLog, Retired, Starting, Unresponsive};
     if let Some(warning) = row.warnings.iter().find(|warning| warning.kind == WarningKind::DiskStalled) {
         return Some(&warning.message);
@@ -61,7 +86,8 @@ fn is_disk_low(row: &Row) -> bool {
     row.usage.is_some_and(|usage| usage.disk_low)
 }
 
-fn stall(row: &Row) -> Option<&str> {
+/// Returns the cause to show if a replica warns that nothing is committed.
+fn why_stalled(row: &Row) -> Option<&str> {
     let warning = row.warnings.iter().find(|warning| warning.kind == WarningKind::Progress)?;
     Some(if is_disk_low(row) { DISK_FULL } else { &warning.message })
 }

@@ -129,12 +129,12 @@ pub fn check_service_id(rows: &[Row], expected: Option<ServiceId>) -> Result<(),
 /// # Errors
 /// Fails if all bootstrapped replicas belong to other services.
 pub fn check_any_service_id(rows: &[Row], expected: Option<ServiceId>) -> Result<(), CliError> {
-    let mut services = rows.iter().filter_map(|row| row.status()?.service).peekable();
-    if services.peek().is_none() || services.any(|service| Some(service) == expected) {
-        Ok(())
-    } else {
-        check_service_id(rows, expected)
+    let services: Vec<ServiceId> = rows.iter().filter_map(|row| row.status()?.service).collect();
+    let has_expected = expected.is_some_and(|expected| services.contains(&expected));
+    if services.is_empty() || has_expected {
+        return Ok(());
     }
+    check_service_id(rows, expected)
 }
 
 /// Checks that at least one replica responded.
@@ -192,8 +192,8 @@ pub fn machine(rows: &[Row]) -> Option<&MachineStatus> {
     if agreement::is_byzantine(rows) {
         return agreement::reports(rows).representative(
             |row| row.machine.as_ref(),
-            |it| &it.deployment,
-            |it| it.last_event,
+            |machine| &machine.deployment,
+            |machine| machine.last_event,
         );
     }
     let known = rows.iter().filter_map(|row| Some((row.status()?.applied, row.machine.as_ref()?)));
@@ -203,15 +203,20 @@ pub fn machine(rows: &[Row]) -> Option<&MachineStatus> {
 /// Returns the messages and backfills according to the replica that has applied the most blocks, or to f+1 replicas.
 pub fn outbox(rows: &[Row]) -> Option<&OutboxStatus> {
     if agreement::is_byzantine(rows) {
-        let shape = |it: &OutboxStatus| {
-            let failing = it.backlogs.iter().filter(|it| it.unhandled > 0).map(|it| it.destination.clone());
-            let backfills = it.backfills.iter().map(|it| (it.name.clone(), it.is_failing));
-            (it.declaration.clone(), it.is_paused, Vec::from_iter(failing), Vec::from_iter(backfills))
+        // Counts change with every block, so the replicas need to agree only on the settings and on what fails.
+        let stable_part = |outbox: &OutboxStatus| {
+            let failing = outbox.backlogs.iter().filter(|backlog| backlog.unhandled > 0);
+            let failing_destinations: Vec<_> = failing.map(|backlog| backlog.destination.clone()).collect();
+            let backfills: Vec<_> =
+                outbox.backfills.iter().map(|backfill| (backfill.name.clone(), backfill.is_failing)).collect();
+            (outbox.declaration.clone(), outbox.is_paused, failing_destinations, backfills)
         };
-        let age = |it: &OutboxStatus| it.backlogs.iter().map(|backlog| Reverse(backlog.oldest)).max();
-        return agreement::reports(rows).representative(|row| row.outbox.as_ref(), shape, age);
+        // An outbox ranks higher the older its oldest message is.
+        let age = |outbox: &OutboxStatus| outbox.backlogs.iter().map(|backlog| Reverse(backlog.oldest)).max();
+        return agreement::reports(rows).representative(|row| row.outbox.as_ref(), stable_part, age);
     }
-    rows.iter().max_by_key(|row| row.status().map(|status| status.applied))?.outbox.as_ref()
+    let most_advanced = rows.iter().max_by_key(|row| row.status().map(|status| status.applied))?;
+    most_advanced.outbox.as_ref()
 }
 
 /// Returns `true` if the service runs a user's WebAssembly code.
@@ -231,12 +236,12 @@ pub fn is_voter(membership: &Membership, slot: Slot) -> bool {
 
 /// Returns the role to display: `standby`, `removed`, or a voter's consensus role.
 pub fn role(status: &ReplicaStatus, newest: Option<&Membership>) -> String {
-    let Some((slot, membership)) = status.slot.zip(newest.map(|newest| &newest.configuration)) else {
+    let (Some(slot), Some(membership)) = (status.slot, newest) else {
         return status.role.to_string();
     };
-    if membership.is_removed(slot) {
+    if membership.configuration.is_removed(slot) {
         "removed".to_owned()
-    } else if membership.standbys().contains_key(&slot) {
+    } else if membership.configuration.standbys().contains_key(&slot) {
         "standby".to_owned()
     } else {
         status.role.to_string()

@@ -21,6 +21,7 @@ pub struct Offence {
 }
 
 impl Offence {
+    /// Returns `None` if the offender is neither a member of `configuration` nor was removed from it.
     pub fn of(evidence: Evidence, configuration: &Configuration) -> Option<Self> {
         let removed = configuration.removed().iter().map(|(slot, replica)| (*slot, *replica));
         let (slot, _) = configuration.members().chain(removed).find(|(_, replica)| *replica == evidence.offender())?;
@@ -50,8 +51,15 @@ impl Offence {
 
 /// Returns the evidence in a status whose signatures are valid for `service`.
 pub fn verified(service: Option<ServiceId>, reported: &[Bytes]) -> Vec<Evidence> {
-    let check = |bytes: &Bytes| verify(service?, &Ed25519::default(), Evidence::decode(bytes.clone()).ok()?).ok();
-    reported.iter().take(REPORTED_MAX).filter_map(check).map(|evidence| evidence.into_inner()).collect()
+    let Some(service) = service else { return Vec::new() };
+    let mut valid = Vec::new();
+    for bytes in reported.iter().take(REPORTED_MAX) {
+        let Ok(evidence) = Evidence::decode(bytes.clone()) else { continue };
+        if let Ok(verified) = verify(service, &Ed25519::default(), evidence) {
+            valid.push(verified.into_inner());
+        }
+    }
+    valid
 }
 
 /// Returns one offence for each member against which any replica holds evidence, ordered by slot.
@@ -59,7 +67,8 @@ pub fn offences(rows: &[Row]) -> Vec<Offence> {
     let Some(membership) = view::membership(rows) else { return Vec::new() };
     let reported = rows.iter().flat_map(|row| &row.evidence);
     let found = reported.filter_map(|evidence| Offence::of(*evidence, &membership.configuration));
-    found.map(|offence| (offence.slot, offence)).collect::<BTreeMap<_, _>>().into_values().collect()
+    let by_slot: BTreeMap<Slot, Offence> = found.map(|offence| (offence.slot, offence)).collect();
+    by_slot.into_values().collect()
 }
 
 /// Returns the offence of one replica.

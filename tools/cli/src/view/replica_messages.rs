@@ -25,8 +25,12 @@ pub enum LogEntry {
 
 /// Returns `false` for the names under which a replica lists failed answers and backfills among its failed timers.
 pub fn is_timer(name: &str) -> bool {
+    // Those names have the forms `answer DESTINATION/ID` and `backfill NAME`.
     match name.split_once(' ') {
-        Some(("answer", message)) => message.split_once('/').is_none_or(|(_, id)| id.parse::<u64>().is_err()),
+        Some(("answer", message)) => {
+            let is_answer = message.split_once('/').is_some_and(|(_, id)| id.parse::<u64>().is_ok());
+            !is_answer
+        }
         Some(("backfill", name)) => !lockstep_types::outbox::is_name(name),
         _ => true,
     }
@@ -38,19 +42,21 @@ impl LogEntry {
         let entry: Value = serde_json::from_slice(line).ok()?;
         match (entry["target"].as_str()?, entry["message"].as_str()?) {
             ("machine", text) if entry["sequence"].is_u64() => {
-                let (sequence, handler) = (entry["sequence"].as_u64()?, entry["handler"].as_str());
+                let sequence = entry["sequence"].as_u64()?;
+                let handler = entry["handler"].as_str();
                 let text = match handler {
                     // A query has no number of its own.
                     Some(handler) if handler.starts_with("query") => format!("{handler} failed: {text}"),
                     Some(handler) => format!("{handler} failed as call {sequence}: {text}"),
                     None => text.to_owned(),
                 };
-                let frames = entry["stack"].as_str().unwrap_or_default().split(" < ").filter(|it| !it.is_empty());
+                let frames = entry["stack"].as_str().unwrap_or_default().split(" < ").filter(|frame| !frame.is_empty());
                 Some(LogEntry::Machine { sequence, text, stack: frames.map(str::to_owned).collect() })
             }
             (_, "starting replica") => Some(LogEntry::Start),
             (_, message) if message.starts_with("timer failed") => {
-                let (name, error) = (entry["timer"].as_str()?, entry["error"].as_str()?);
+                let name = entry["timer"].as_str()?;
+                let error = entry["error"].as_str()?;
                 let text = match is_timer(name) {
                     true => format!("timer {name} failed and will fire again: {error}"),
                     false => format!("{name} failed and will be retried: {error}"),

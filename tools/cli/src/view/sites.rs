@@ -12,26 +12,39 @@ fn statements(rows: &[Row]) -> impl Iterator<Item = &SiteStatement> {
 
 /// Returns the site of a replica, even if it is unreachable.
 pub fn site_of(rows: &[Row], replica: ReplicaId) -> Option<String> {
-    let own = rows.iter().filter(|row| row.replica == Some(replica)).find_map(|row| Some(&*row.site.as_ref()?.name));
-    let told = || statements(rows).find_map(|it| it.members.get(&replica.to_string())?.split_once('/'));
-    own.or_else(|| Some(told()?.0)).map(one_line)
+    let mut own_rows = rows.iter().filter(|row| row.replica == Some(replica));
+    if let Some(own_site) = own_rows.find_map(|row| row.site.as_ref()) {
+        return Some(one_line(&own_site.name));
+    }
+    // The statements that other replicas hold name each member as SITE/POD.
+    let id = replica.to_string();
+    let (site, _pod) = statements(rows).find_map(|statement| statement.members.get(&id)?.split_once('/'))?;
+    Some(one_line(site))
 }
 
 /// Lists each site with its members.
 pub fn summary(rows: &[Row]) -> Option<String> {
-    let members: Vec<_> = membership(rows).into_iter().flat_map(|it| it.configuration.members()).collect();
-    let sites = statements(rows).next()?.sites.iter().map(|site| {
+    let statement = statements(rows).next()?;
+    let members: Vec<_> = match membership(rows) {
+        Some(membership) => membership.configuration.members().collect(),
+        None => Vec::new(),
+    };
+    let mut sites = Vec::new();
+    for site in &statement.sites {
         let name = one_line(&site.name);
-        let here = members.iter().filter(|(_, replica)| site_of(rows, *replica).as_ref() == Some(&name));
-        let slots = Vec::from_iter(here.map(|(slot, _)| slot.to_string())).join(" ");
-        format!("{name} ({})", if slots.is_empty() { "no member" } else { &slots })
-    });
-    Some(format!("sites: {}", Vec::from_iter(sites).join(", ")))
+        let at_site = members.iter().filter(|(_, replica)| site_of(rows, *replica).as_ref() == Some(&name));
+        let slots: Vec<String> = at_site.map(|(slot, _)| slot.to_string()).collect();
+        let listed = if slots.is_empty() { "no member".to_owned() } else { slots.join(" ") };
+        sites.push(format!("{name} ({listed})"));
+    }
+    Some(format!("sites: {}", sites.join(", ")))
 }
 
 /// Returns the site of a leader that the reachable replicas follow.
 pub fn of_leader(rows: &[Row]) -> Option<String> {
-    site_of(rows, rows.iter().filter_map(Row::status).filter(|it| it.is_ready()).find_map(|it| it.leader)?)
+    let mut ready = rows.iter().filter_map(Row::status).filter(|status| status.is_ready());
+    let leader = ready.find_map(|status| status.leader)?;
+    site_of(rows, leader)
 }
 
 #[cfg(test)]

@@ -69,7 +69,10 @@ async fn fetch(args: &StatusArgs) -> Result<Vec<Row>, CliError> {
 
 /// Formats the statuses for printing.
 fn render(output: Output, rows: &[Row]) -> Result<String, CliError> {
-    Ok(output.structured(&values(rows))?.unwrap_or_else(|| table::table(rows, has_colours())))
+    match output.structured(&values(rows))? {
+        Some(structured) => Ok(structured),
+        None => Ok(table::table(rows, has_colours())),
+    }
 }
 
 /// Returns the structured form of the statuses.
@@ -107,16 +110,23 @@ pub(crate) fn check_available(rows: &[Row]) -> Result<(), CliError> {
         let subject = if ready == 0 { "no replica is" } else { "too few replicas are" };
         return Err(CliError::Failed(format!("{subject} ready; see the READY column")));
     }
-    availability::outage(rows, Row::name).map_or(Ok(()), |outage| Err(CliError::Failed(outage)))
+    match availability::outage(rows, Row::name) {
+        Some(outage) => Err(CliError::Failed(outage)),
+        None => Ok(()),
+    }
 }
 
 /// Returns a row for each member that `rows` lacks, so that a member without a known address does not go unnoticed.
 pub(crate) fn missing_members(rows: &[Row]) -> Vec<Row> {
-    let newest = view::membership(rows);
-    let members = newest.into_iter().flat_map(|newest| newest.configuration.members());
-    let missing = members.filter(|(_, replica)| rows.iter().all(|row| row.replica != Some(*replica)));
-    let row = |(_, replica)| Row::new("-".to_owned(), Some(replica), Err("its address is unknown".to_owned()));
-    missing.map(row).collect()
+    let Some(membership) = view::membership(rows) else { return Vec::new() };
+    let mut missing = Vec::new();
+    for (_, replica) in membership.configuration.members() {
+        let has_row = rows.iter().any(|row| row.replica == Some(replica));
+        if !has_row {
+            missing.push(Row::new("-".to_owned(), Some(replica), Err("its address is unknown".to_owned())));
+        }
+    }
+    missing
 }
 
 #[cfg(test)]

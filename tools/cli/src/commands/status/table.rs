@@ -18,58 +18,71 @@ const HEADER: [&str; COLUMNS] =
 
 /// Formats the statuses as a table.
 pub(crate) fn table(rows: &[Row], colours: bool) -> String {
-    let mut text = String::new();
     let newest = view::membership(rows);
-    if let Some(status) =
-        rows.iter().find_map(|row| row.response.as_ref().ok().filter(|status| status.service.is_some()))
-    {
-        let service = status.service.map(|service| service.to_string()).unwrap_or_default();
-        text += &format!("service {service}  {}", status.state_machine);
-        if agreement::is_byzantine(rows) {
-            text += "  Byzantine";
-        }
-        if let Some(machine) = view::machine(rows).filter(|_| view::is_wasm(rows)) {
-            text += &match machine.deployment.active {
-                Some(code) => format!("  code {} (version {})", short(code.id), machine.deployment.version),
-                None => "  no code".to_owned(),
-            };
-        }
-        if let Some(newest) = newest {
-            let settled = if newest.settled { "" } else { ", not settled" };
-            text += &format!("  epoch {}{settled}", newest.configuration.epoch().get());
-        }
-        text.extend(view::sites::summary(rows).map(|summary| format!("\n{summary}")));
-        text.extend(quota::newest_usage(rows).map(|usage| format!("\n{}", quota::describe(&usage))));
-        text.extend(
-            quota::newest_usage(rows).and_then(|it| quota::describe_retention(&it)).map(|it| format!("\n{it}")),
-        );
-        text.extend(restore_status::unfinished(rows).map(|it| format!("\n{}", restore_status::describe(it))));
-        text.extend(tls::summary(rows).map(|summary| format!("\n{summary}")));
-        text += "\n\n";
-    }
+    let mut text = heading(rows, newest);
     let lines: Vec<[Cell; COLUMNS]> = rows.iter().map(|row| cells(row, newest)).collect();
     text += &render(HEADER, &lines, colours);
-    let errors = rows.iter().filter_map(|row| Some((row, row.status()?.snapshots.trouble.as_ref()?)));
-    for (index, (row, error)) in errors.enumerate() {
-        let separator = if index == 0 { "\n" } else { "" };
-        text += &format!("{separator}{}: {}\n", row.name(), describe_storage_error(error));
+
+    let mut storage_errors = Vec::new();
+    let mut warnings = quota::warnings(rows);
+    warnings.extend(tls::warnings(rows));
+    let mut divergences = Vec::new();
+    for row in rows {
+        for warning in &row.warnings {
+            warnings.push(format!("{}: {}", row.name(), one_line(&warning.message)));
+        }
+        let Some(status) = row.status() else { continue };
+        if let Some(error) = &status.snapshots.trouble {
+            storage_errors.push(format!("{}: {}", row.name(), describe_storage_error(error)));
+        }
+        if let Some(divergence) = &status.divergence {
+            divergences.push(with_subject(&row.name(), &divergence.text));
+        }
     }
-    let reported =
-        rows.iter().flat_map(|row| row.warnings.iter().map(|it| format!("{}: {}", row.name(), one_line(&it.message))));
-    for (index, warning) in quota::warnings(rows).into_iter().chain(tls::warnings(rows)).chain(reported).enumerate() {
-        let separator = if index == 0 { "\n" } else { "" };
-        text += &format!("{separator}{warning}\n");
-    }
-    let divergences = rows.iter().filter_map(|row| Some((row, row.status()?.divergence.as_ref()?)));
-    for (index, (row, divergence)) in divergences.enumerate() {
-        let separator = if index == 0 { "\n" } else { "" };
-        text += &format!("{separator}{}\n", with_subject(&row.name(), &divergence.text));
-    }
-    for (index, offence) in offences::offences(rows).iter().enumerate() {
-        let separator = if index == 0 { "\n" } else { "" };
-        text += &format!("{separator}{}\n", offence.text());
+    let evidence: Vec<String> = offences::offences(rows).iter().map(|offence| offence.text()).collect();
+
+    for paragraph in [storage_errors, warnings, divergences, evidence] {
+        if !paragraph.is_empty() {
+            text += &format!("\n{}\n", paragraph.join("\n"));
+        }
     }
     text
+}
+
+/// Formats the lines above the table, which describe the whole service. There are none before the bootstrap.
+fn heading(rows: &[Row], newest: Option<&Membership>) -> String {
+    let bootstrapped = rows.iter().filter_map(Row::status).find_map(|status| Some((status.service?, status)));
+    let Some((service, status)) = bootstrapped else { return String::new() };
+
+    let mut text = format!("service {service}  {}", status.state_machine);
+    if agreement::is_byzantine(rows) {
+        text += "  Byzantine";
+    }
+    if view::is_wasm(rows)
+        && let Some(machine) = view::machine(rows)
+    {
+        text += &match machine.deployment.active {
+            Some(code) => format!("  code {} (version {})", short(code.id), machine.deployment.version),
+            None => "  no code".to_owned(),
+        };
+    }
+    if let Some(newest) = newest {
+        let settled = if newest.settled { "" } else { ", not settled" };
+        text += &format!("  epoch {}{settled}", newest.configuration.epoch().get());
+    }
+
+    let usage = quota::newest_usage(rows);
+    let optional_lines = [
+        view::sites::summary(rows),
+        usage.as_ref().map(quota::describe),
+        usage.as_ref().and_then(quota::describe_retention),
+        restore_status::unfinished(rows).map(restore_status::describe),
+        tls::summary(rows),
+    ];
+    for line in optional_lines.into_iter().flatten() {
+        text += &format!("\n{line}");
+    }
+    text + "\n\n"
 }
 
 /// Formats the SNAPSHOT column: the progress of a fetch, or else the height of the latest snapshot.

@@ -35,11 +35,15 @@ pub fn summary(rows: &[Row]) -> Option<String> {
 /// Names the mode of one port. During a rollout, it lists the replicas that have each mode.
 fn modes(rows: &[Row], is_required: fn(&TlsStatus) -> bool) -> String {
     let mode_of = |row: &Row| row.tls.as_ref().map_or("off", |tls| mode(is_required(tls)));
-    let group = |mode: &'static str| {
-        let members = rows.iter().filter(|row| row.status().is_some() && mode_of(row) == mode);
-        Some((mode, members.map(Row::name).collect::<Vec<_>>().join(", "))).filter(|(_, names)| !names.is_empty())
-    };
-    match &["required", "optional", "off"].into_iter().filter_map(group).collect::<Vec<_>>()[..] {
+    let mut groups = Vec::new();
+    for mode in ["required", "optional", "off"] {
+        let in_mode = rows.iter().filter(|row| row.status().is_some() && mode_of(row) == mode);
+        let names = in_mode.map(Row::name).collect::<Vec<_>>().join(", ");
+        if !names.is_empty() {
+            groups.push((mode, names));
+        }
+    }
+    match groups.as_slice() {
         [(mode, _)] => (*mode).to_owned(),
         groups => groups.iter().map(|(mode, names)| format!("{mode} ({names})")).collect::<Vec<_>>().join(", "),
     }
@@ -49,8 +53,10 @@ fn mode(is_required: bool) -> &'static str {
     if is_required { "required" } else { "optional" }
 }
 
+/// Returns the end of a certificate's validity. A time that cannot be represented counts as the latest one.
 fn not_after(tls: &TlsStatus) -> Timestamp {
-    i64::try_from(tls.not_after).ok().and_then(|seconds| Timestamp::from_second(seconds).ok()).unwrap_or(Timestamp::MAX)
+    let Ok(seconds) = i64::try_from(tls.not_after) else { return Timestamp::MAX };
+    Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX)
 }
 
 /// Returns the state of a replica's certificate and a message, if it needs renewal.
@@ -65,18 +71,28 @@ pub fn expiry(tls: &TlsStatus, now: SystemTime) -> Option<(Expiry, String)> {
 
 /// Returns a message if a replica cannot use its current certificate files.
 pub fn reload_error(tls: &TlsStatus) -> Option<String> {
-    let error = Some(&tls.reload_error).filter(|error| !error.is_empty())?;
+    let error = &tls.reload_error;
+    if error.is_empty() {
+        return None;
+    }
     Some(format!("the certificate files are not usable, so the previous ones stay in use: {}", one_line(error)))
 }
 
 /// Returns the lines below the table.
 pub fn warnings(rows: &[Row]) -> Vec<String> {
     let now = SystemTime::now();
-    let of_replica = |(row, tls): (&Row, &TlsStatus)| {
-        let (name, expiry) = (row.name(), expiry(tls, now).map(|(_, message)| message));
-        reload_error(tls).into_iter().chain(expiry).map(move |message| format!("{name}: {message}"))
-    };
-    rows.iter().filter_map(|row| Some((row, row.tls.as_ref()?))).flat_map(of_replica).collect()
+    let mut lines = Vec::new();
+    for row in rows {
+        let Some(tls) = &row.tls else { continue };
+        let name = row.name();
+        if let Some(message) = reload_error(tls) {
+            lines.push(format!("{name}: {message}"));
+        }
+        if let Some((_, message)) = expiry(tls, now) {
+            lines.push(format!("{name}: {message}"));
+        }
+    }
+    lines
 }
 
 /// Returns the field `tls` of the structured output.

@@ -11,15 +11,23 @@ use crate::text::quoted;
 use crate::view::offences::{self, Offence};
 use crate::view::{self, Row, agreement};
 
-/// Adds the findings about evidence to `found`.
+/// Adds the findings about evidence to `found`, and downgrades doubts about the state that at most f replicas have.
 pub fn complete(mut found: Vec<Finding>, rows: &[Row], context: &Context, redundancy: &Redundancy) -> Vec<Finding> {
-    let is_doubt = |finding: &Finding| finding.reason == Reason::StateInDoubt;
-    if found.iter().filter(|finding| is_doubt(finding)).count() <= agreement::liars_max(rows) {
-        found.iter_mut().filter(|finding| is_doubt(finding)).for_each(|finding| finding.severity = Severity::Wrong);
+    let doubts = found.iter().filter(|finding| finding.reason == Reason::StateInDoubt).count();
+    // Up to f replicas may be lying, so their doubts do not show that the service is down.
+    if doubts <= agreement::liars_max(rows) {
+        for finding in &mut found {
+            if finding.reason == Reason::StateInDoubt {
+                finding.severity = Severity::Wrong;
+            }
+        }
     }
+
     let Some(membership) = view::membership(rows) else { return found };
     let offences: Vec<Offence> = offences::offences(rows).into_iter().filter(|offence| !offence.is_removed).collect();
-    found.extend(too_many(&offences, &membership.configuration, context));
+    if let Some(finding) = too_many_offenders(&offences, &membership.configuration, context) {
+        found.push(finding);
+    }
     found.extend(offences.iter().map(|offence| offender(offence, rows, context, redundancy)));
     found
 }
@@ -31,14 +39,20 @@ pub fn unconfirmed(rows: &[Row], context: &Context) -> Finding {
         .with_command(context.command("status"))
 }
 
-fn too_many(offences: &[Offence], configuration: &Configuration, context: &Context) -> Option<Finding> {
-    let (count, tolerated) = (offences.len(), configuration.liars_max());
+/// Returns a finding if more members are proven faulty than the service tolerates.
+fn too_many_offenders(offences: &[Offence], configuration: &Configuration, context: &Context) -> Option<Finding> {
+    let count = offences.len();
+    let tolerated = configuration.liars_max();
+    if count <= tolerated {
+        return None;
+    }
     let message = format!("{count} members are faulty, but the service tolerates {tolerated}; replies may be wrong");
     let next = "stop the clients, and save the evidence and the chain before you replace any replica";
     let finding = Finding::new(Severity::Wrong, Reason::Equivocated, &context.service, message, next);
-    (count > tolerated).then(|| finding.with_command(context.command("evidence export evidence.json")))
+    Some(finding.with_command(context.command("evidence export evidence.json")))
 }
 
+/// Returns the finding for a member that is proven faulty. It advises a replacement only if that loses no data.
 fn offender(offence: &Offence, rows: &[Row], context: &Context, redundancy: &Redundancy) -> Finding {
     let replica = offence.evidence.offender();
     let row = rows.iter().find(|row| row.replica == Some(replica));
@@ -66,12 +80,20 @@ fn replacement(offence: &Offence, row: Option<&Row>, rows: &[Row], context: &Con
     let replica = offence.evidence.offender();
     if context.has_operator {
         // The offender could claim any name, so only the operator's record counts.
-        let (pod, namespace) = (quoted(context.pods.get(&replica)?), context.namespace.as_ref()?);
+        let pod = quoted(context.pods.get(&replica)?);
+        let namespace = context.namespace.as_ref()?;
         return Some(format!("{} delete pvc/data-{pod} pod/{pod} -n {namespace} --wait=false", context.kubectl));
     }
+
     let local = context.local_service.replicas.get(&replica);
-    let address =
-        local.map(|local| &local.address).or(row.map(|row| &row.address)).filter(|address| *address != "-")?;
+    let address = match local {
+        Some(local) => &local.address,
+        None => &row?.address,
+    };
+    // A member whose address is unknown has a row with this placeholder.
+    if address == "-" {
+        return None;
+    }
     let replacement = Replacement {
         address,
         others: &replacing::other_voters(rows, view::membership(rows)?, address),

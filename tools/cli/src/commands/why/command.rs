@@ -37,7 +37,8 @@ pub async fn run(args: WhyArgs) -> Result<(), CliError> {
 
 /// Diagnoses a service outside Kubernetes.
 pub fn diagnose(rows: &[Row]) -> Diagnosis {
-    of_replicas(rows, &Context { local_service: LocalService::of(rows, Path::new(SERVICES_DIR)), ..Context::local() })
+    let local_service = LocalService::of(rows, Path::new(SERVICES_DIR));
+    of_replicas(rows, &Context { local_service, ..Context::local() })
 }
 
 /// Fetches the status of every member, with a failed row for each member that is unreachable.

@@ -35,7 +35,8 @@ impl Context {
     /// Returns the context of a service that is run manually or by `lockstep dev`.
     pub fn local() -> Self {
         let Tools { kubectl, helm, .. } = Tools::new(None, None);
-        let (service, program) = ("the service".to_owned(), "lockstep".to_owned());
+        let service = "the service".to_owned();
+        let program = "lockstep".to_owned();
         Context {
             service,
             program,
@@ -73,26 +74,37 @@ impl Context {
 
     /// Returns a replica's display name: its pod, or its slot and address.
     pub(super) fn name(&self, row: &Row) -> String {
-        if let Some(pod) = row.replica.and_then(|replica| self.pods.get(&replica)).filter(|pod| pod.contains('/')) {
+        // The pods of other sites are named SITE/POD.
+        if let Some(replica) = row.replica
+            && let Some(pod) = self.pods.get(&replica)
+            && pod.contains('/')
+        {
             return pod.clone();
         }
-        match row.address.split_once('.') {
-            Some((pod, _)) if self.has_operator => pod.to_owned(),
-            _ => match row.status().and_then(|status| status.slot) {
-                Some(slot) => format!("{slot} ({})", row.address),
-                None => row.address.clone(),
-            },
+        // The address that a pod advertises starts with its name.
+        if self.has_operator
+            && let Some((pod, _)) = row.address.split_once('.')
+        {
+            return pod.to_owned();
+        }
+        match row.status().and_then(|status| status.slot) {
+            Some(slot) => format!("{slot} ({})", row.address),
+            None => row.address.clone(),
         }
     }
 
     /// Returns the display name of an unreachable member.
     pub(super) fn name_of_unreachable(&self, slot: Slot, replica: ReplicaId, row: Option<&Row>) -> String {
-        let row = row.filter(|row| row.address != "-");
-        match (self.has_operator, self.pods.get(&replica), row) {
-            (true, Some(pod), _) => pod.clone(),
-            (true, None, Some(row)) => self.name(row),
-            (false, _, Some(row)) => format!("{slot} ({})", row.address),
-            (_, None, None) | (false, Some(_), None) => slot.to_string(),
+        if self.has_operator
+            && let Some(pod) = self.pods.get(&replica)
+        {
+            return pod.clone();
+        }
+        let row_with_address = row.filter(|row| row.address != "-");
+        match row_with_address {
+            Some(row) if self.has_operator => self.name(row),
+            Some(row) => format!("{slot} ({})", row.address),
+            None => slot.to_string(),
         }
     }
 }

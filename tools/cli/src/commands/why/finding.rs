@@ -176,7 +176,8 @@ pub struct Finding {
 impl Finding {
     /// Creates a finding without a command.
     pub fn new(severity: Severity, reason: Reason, about: &str, message: impl Into<String>, next: &str) -> Self {
-        let (about, next) = (about.to_owned(), next.to_owned());
+        let about = about.to_owned();
+        let next = next.to_owned();
         Finding { severity, reason, about, message: message.into(), next, command: None }
     }
 
@@ -207,12 +208,12 @@ impl Diagnosis {
     /// Sorts the findings, and merges those that differ only in their subject.
     pub fn new(service: &str, mut findings: Vec<Finding>) -> Self {
         findings.sort_by(|a, b| (a.severity, a.reason, &a.about).cmp(&(b.severity, b.reason, &b.about)));
-        findings.dedup_by(|next, before| {
-            let is_same = Finding { about: before.about.clone(), ..next.clone() } == *before;
-            if is_same {
-                before.about += &format!(", {}", next.about);
+        findings.dedup_by(|next, kept| {
+            let differs_only_in_subject = Finding { about: kept.about.clone(), ..next.clone() } == *kept;
+            if differs_only_in_subject {
+                kept.about += &format!(", {}", next.about);
             }
-            is_same
+            differs_only_in_subject
         });
         let fine = findings.iter().all(|finding| finding.severity == Severity::Note);
         Diagnosis { service: service.to_owned(), fine, findings, is_unconfirmed: false }
@@ -222,9 +223,9 @@ impl Diagnosis {
     pub fn text(&self) -> String {
         let (problems, notes): (Vec<_>, Vec<_>) =
             self.findings.iter().partition(|finding| finding.severity != Severity::Note);
-        let down = problems.iter().any(|finding| finding.severity == Severity::Down);
+        let is_down = problems.iter().any(|finding| finding.severity == Severity::Down);
         let service = &self.service;
-        let mut text = match (down, problems.len()) {
+        let mut text = match (is_down, problems.len()) {
             (true, _) => format!("{service} is unavailable\n"),
             (false, 0) => format!("{service} has no known problems\n"),
             (false, _) if self.is_unconfirmed => format!("{service} has problems, and may be unavailable\n"),

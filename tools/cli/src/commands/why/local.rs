@@ -36,23 +36,20 @@ pub struct ReplicaFiles {
 impl LocalService {
     /// Finds the files of the service that the replicas belong to, if it runs from a directory under `services`.
     pub fn of(rows: &[Row], services: &Path) -> Self {
-        let service = rows.iter().find_map(|row| row.status()?.service);
-        let Some(RunningService { token, replicas, wanted_code, .. }) =
-            service.and_then(|service| RunningService::find(services, service))
-        else {
-            return LocalService::default();
-        };
-        // Skip an ID that appears in two directories, because it is unknown which one is the copy.
-        let is_unique = |one: &&LocalReplica| replicas.iter().filter(|other| other.replica == one.replica).count() == 1;
-        let details = |LocalReplica { replica, address, data, log }: &LocalReplica| {
-            let text = fs::read_to_string(log).unwrap_or_default();
-            let failed = fatal_error(&text).map(str::to_owned);
-            (*replica, ReplicaFiles { address: address.clone(), data: data.clone(), failed })
-        };
-        LocalService {
-            token: Some(token),
-            replicas: replicas.iter().filter(is_unique).map(details).collect(),
-            wanted_code,
+        let Some(service) = rows.iter().find_map(|row| row.status()?.service) else { return LocalService::default() };
+        let Some(running) = RunningService::find(services, service) else { return LocalService::default() };
+
+        let mut replicas = BTreeMap::new();
+        for LocalReplica { replica, address, data, log } in &running.replicas {
+            // Skip an ID that appears in two directories, because it is unknown which one is the copy.
+            let directories = running.replicas.iter().filter(|other| other.replica == *replica).count();
+            if directories > 1 {
+                continue;
+            }
+            let log_text = fs::read_to_string(log).unwrap_or_default();
+            let failed = fatal_error(&log_text).map(str::to_owned);
+            replicas.insert(*replica, ReplicaFiles { address: address.clone(), data: data.clone(), failed });
         }
+        LocalService { token: Some(running.token), replicas, wanted_code: running.wanted_code }
     }
 }

@@ -24,11 +24,22 @@ pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
         };
         return vec![Finding::new(Severity::Down, Reason::Restoring, &context.service, message, next)];
     }
-    let Some(machine) = view::machine(rows).filter(|_| view::is_wasm(rows)) else { return Vec::new() };
-    let (deployment, service) = (&machine.deployment, &context.service);
-    let mut found: Vec<Finding> = failing_timer(rows, context).into_iter().collect();
+    if !view::is_wasm(rows) {
+        return Vec::new();
+    }
+    let Some(machine) = view::machine(rows) else { return Vec::new() };
+    let deployment = &machine.deployment;
+    let service = &context.service;
+
+    let mut found = Vec::new();
+    if let Some(finding) = failing_timer(rows, context) {
+        found.push(finding);
+    }
     found.extend(super::outbox::findings(rows, context));
-    if let Some(failed) = deployment.failed.as_ref().filter(|failed| is_still_wanted(failed, deployment, context)) {
+
+    if let Some(failed) = &deployment.failed
+        && is_still_wanted(failed, deployment, context)
+    {
         let message = format!("the migration of code {} failed: {}", short(failed.id), failed.failure);
         let (severity, next) = match deployment.active {
             Some(_) => (Severity::Note, "the old code is still active; correct the migration and upload the new code"),
@@ -47,17 +58,21 @@ pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
     found
 }
 
+/// Returns whether the user still wants to run the code whose migration failed.
+///
 /// The service remembers a failed migration until an activation succeeds, and going back to the active code activates
 /// nothing. Without a resource to compare, the failure counts until another upload replaces its code.
 fn is_still_wanted(failed: &FailedMigration, deployment: &Deployment, context: &Context) -> bool {
-    match context.wanted_code.or(context.local_service.wanted_code) {
-        Some(wanted) => wanted == failed.id,
-        None => deployment.staged.is_none_or(|staged| staged.upload.id == failed.id),
+    if let Some(wanted) = context.wanted_code.or(context.local_service.wanted_code) {
+        return wanted == failed.id;
     }
+    let is_replaced = deployment.staged.is_some_and(|staged| staged.upload.id != failed.id);
+    !is_replaced
 }
 
+/// Returns a finding for the newest failure of a timer, if it is recent.
 fn failing_timer(rows: &[Row], context: &Context) -> Option<Finding> {
-    let failures = rows.iter().filter_map(|row| row.timer_failure.as_ref()).filter(|it| is_timer(&it.timer));
+    let failures = rows.iter().filter_map(|row| row.timer_failure.as_ref()).filter(|failure| is_timer(&failure.timer));
     let failure = failures.filter(|failure| failure.is_recent()).min_by_key(|failure| failure.age)?;
     let message = format!("timer {} fails and fires again: {}", one_line(&failure.timer), one_line(&failure.error));
     let next = "correct the timer handler and upgrade the code, or repair the state; `timers cancel` drops timers";
@@ -67,8 +82,10 @@ fn failing_timer(rows: &[Row], context: &Context) -> Option<Finding> {
 
 /// Returns a finding if the replica cannot execute blocks.
 pub fn stalled(row: &Row, rows: &[Row], context: &Context) -> Option<Finding> {
-    let why =
-        row.status()?.not_ready.as_ref().filter(|_| row.not_ready_code == Some(NotReadyCode::ExecutionStalled))?;
+    if row.not_ready_code != Some(NotReadyCode::ExecutionStalled) {
+        return None;
+    }
+    let why = row.status()?.not_ready.as_ref()?;
     let others_serve = rows.iter().filter_map(Row::status).any(|status| status.is_ready());
     let severity = if others_serve { Severity::Wrong } else { Severity::Down };
     let next = "a replica may compile the code when it starts, so wait; if the compilation fails, give the replica \

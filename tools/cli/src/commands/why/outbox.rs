@@ -14,15 +14,32 @@ const LATE_MINUTES: u64 = 5;
 /// Returns the findings about the outbox and the backfills.
 pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
     let Some(status) = view::outbox(rows) else { return Vec::new() };
+    // The messages carry the service's time, so their age must not come from this machine's clock.
     let now = agreement::reports(rows).reach(|row| row.time).unwrap_or_default();
-    let of_backlog = |backlog| [undelivered(backlog, status, now, context), unhandled(backlog, rows, context)];
-    let backfills = status.backfills.iter().map(|running| backfill(running, rows, context));
-    status.backlogs.iter().flat_map(of_backlog).flatten().chain(paused(status, context)).chain(backfills).collect()
+
+    let mut found = Vec::new();
+    for backlog in &status.backlogs {
+        if let Some(finding) = undelivered(backlog, status, now, context) {
+            found.push(finding);
+        }
+        if let Some(finding) = unhandled(backlog, rows, context) {
+            found.push(finding);
+        }
+    }
+    if let Some(finding) = paused(status, context) {
+        found.push(finding);
+    }
+    for running in &status.backfills {
+        found.push(backfill(running, rows, context));
+    }
+    found
 }
 
+/// Returns a finding if delivery is paused in a service that has messages or destinations.
 fn paused(status: &OutboxStatus, context: &Context) -> Option<Finding> {
     let waiting = status.backlogs.iter().map(|backlog| backlog.messages).fold(0, u64::saturating_add);
-    if !status.is_paused || (waiting == 0 && status.declaration.destinations.is_empty()) {
+    let is_outbox_unused = waiting == 0 && status.declaration.destinations.is_empty();
+    if !status.is_paused || is_outbox_unused {
         return None;
     }
     let severity = if waiting == 0 { Severity::Note } else { Severity::Wrong };
@@ -32,30 +49,38 @@ fn paused(status: &OutboxStatus, context: &Context) -> Option<Finding> {
     Some(finding.with_command(context.command("outbox resume")))
 }
 
+/// Returns a finding if messages wait for a destination that is not declared, or have waited too long.
 fn undelivered(backlog: &Backlog, status: &OutboxStatus, now: LogTime, context: &Context) -> Option<Finding> {
-    let count = backlog.messages.checked_sub(backlog.unhandled).filter(|count| *count > 0)?;
-    let minutes = now.as_millis().saturating_sub(backlog.oldest.as_millis()) / 60_000;
-    let (reason, message, next) = if status.declaration.destination(&backlog.destination).is_none() {
-        let next = "add it to spec.stateMachine.wasm.destinations, or end its messages with `outbox cancel`";
-        (Reason::DestinationUndeclared, format!("has a backlog of {count}, but is not declared"), next)
-    } else if minutes >= LATE_MINUTES && !status.is_paused {
-        let next = "`outbox list` shows why attempts fail; without attempts, check that the delivery worker runs";
-        (
-            Reason::DeliveryLate,
-            format!("has a backlog of {count}, and its oldest message is {minutes} minutes old"),
-            next,
-        )
-    } else {
+    // The unhandled messages have their answers already.
+    let count = backlog.messages.saturating_sub(backlog.unhandled);
+    if count == 0 {
         return None;
-    };
-    Some(about_backlog(backlog, reason, message, next, context))
+    }
+
+    if status.declaration.destination(&backlog.destination).is_none() {
+        let message = format!("has a backlog of {count}, but is not declared");
+        let next = "add it to spec.stateMachine.wasm.destinations, or end its messages with `outbox cancel`";
+        return Some(about_backlog(backlog, Reason::DestinationUndeclared, message, next, context));
+    }
+
+    let minutes = now.as_millis().saturating_sub(backlog.oldest.as_millis()) / 60_000;
+    if minutes >= LATE_MINUTES && !status.is_paused {
+        let message = format!("has a backlog of {count}, and its oldest message is {minutes} minutes old");
+        let next = "`outbox list` shows why attempts fail; without attempts, check that the delivery worker runs";
+        return Some(about_backlog(backlog, Reason::DeliveryLate, message, next, context));
+    }
+    None
 }
 
+/// Returns a finding if the state machine's handler fails on answers from the backlog's destination.
 fn unhandled(backlog: &Backlog, rows: &[Row], context: &Context) -> Option<Finding> {
+    if backlog.unhandled == 0 {
+        return None;
+    }
     let error = last_error(rows, |name| name.starts_with(&format!("answer {}/", backlog.destination)));
     let message = format!("the state machine fails on {} of its answers{error}", backlog.unhandled);
     let next = "correct the answer handler and upgrade the code, or drop an answer with `outbox discard`";
-    (backlog.unhandled > 0).then(|| about_backlog(backlog, Reason::AnswerFailing, message, next, context))
+    Some(about_backlog(backlog, Reason::AnswerFailing, message, next, context))
 }
 
 fn about_backlog(backlog: &Backlog, reason: Reason, message: String, next: &str, context: &Context) -> Finding {
@@ -78,8 +103,12 @@ fn backfill(Backfill { name, keys, is_failing, .. }: &Backfill, rows: &[Row], co
 
 /// Returns `: ERROR` if the last failed handler of a replica has a matching name.
 fn last_error(rows: &[Row], matches: impl Fn(&str) -> bool) -> String {
-    let failures = rows.iter().filter_map(|row| row.timer_failure.as_ref()).filter(|it| matches(&it.timer));
-    failures.min_by_key(|it| it.age).map(|it| format!(": {}", one_line(&it.error))).unwrap_or_default()
+    let failures = rows.iter().filter_map(|row| row.timer_failure.as_ref());
+    let newest = failures.filter(|failure| matches(&failure.timer)).min_by_key(|failure| failure.age);
+    match newest {
+        Some(failure) => format!(": {}", one_line(&failure.error)),
+        None => String::new(),
+    }
 }
 
 #[cfg(test)]

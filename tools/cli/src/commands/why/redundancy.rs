@@ -5,8 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep_client::ReplicaStatus;
-
 use super::context::Context;
 use crate::view::{self, Row};
 
@@ -24,22 +22,23 @@ impl Redundancy {
     /// unknown, no voter counts as intact.
     pub fn of(rows: Option<&[Row]>, lost: Option<&[String]>, context: &Context) -> Self {
         let rows = rows.unwrap_or_default();
-        let newest = view::membership(rows).map(|membership| &membership.configuration);
-        let votes = |status: &ReplicaStatus| {
-            newest.is_some_and(|members| {
-                members.slot_of(status.replica).is_some_and(|slot| members.voter(slot).is_some())
-            })
+        let Some(membership) = view::membership(rows) else {
+            return Redundancy { quorum: None, intact: BTreeSet::new() };
         };
-        let keeps_volume = |name: &String| lost.is_some_and(|lost| !lost.contains(name));
+        let configuration = &membership.configuration;
+
         // Count each replica once, even if it responds at several addresses.
-        let intact: BTreeMap<_, String> = rows
-            .iter()
-            .filter_map(|row| Some((row, row.status()?)))
-            .filter(|(_, status)| votes(status) && status.is_ready() && status.retired.is_none())
-            .map(|(row, status)| (status.replica, context.name(row)))
-            .filter(|(_, name)| keeps_volume(name))
-            .collect();
-        Redundancy { quorum: newest.map(|members| members.quorum()), intact: intact.into_values().collect() }
+        let mut intact = BTreeMap::new();
+        for row in rows {
+            let Some(status) = row.status() else { continue };
+            let name = context.name(row);
+            let is_voter = configuration.slot_of(status.replica).is_some_and(|slot| view::is_voter(membership, slot));
+            let keeps_volume = lost.is_some_and(|lost| !lost.contains(&name));
+            if is_voter && status.is_ready() && status.retired.is_none() && keeps_volume {
+                intact.insert(status.replica, name);
+            }
+        }
+        Redundancy { quorum: Some(configuration.quorum()), intact: intact.into_values().collect() }
     }
 
     /// Returns a warning if the data of `name` must not be deleted, or `None` if that is safe.

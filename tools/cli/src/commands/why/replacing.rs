@@ -64,12 +64,15 @@ pub fn commands(
 
 /// Returns the addresses of the reachable voters, except `address`.
 pub fn other_voters(rows: &[Row], membership: &Membership, address: &str) -> Vec<String> {
-    let votes = |row: &&Row| {
-        let status = row.status().filter(|status| status.retired.is_none());
-        let slot = status.and_then(|status| membership.configuration.slot_of(status.replica));
-        slot.is_some_and(|slot| is_voter(membership, slot)) && row.address != address
-    };
-    rows.iter().filter(votes).map(|row| row.address.clone()).collect()
+    let mut addresses = Vec::new();
+    for row in rows {
+        let Some(status) = row.status() else { continue };
+        let Some(slot) = membership.configuration.slot_of(status.replica) else { continue };
+        if is_voter(membership, slot) && status.retired.is_none() && row.address != address {
+            addresses.push(row.address.clone());
+        }
+    }
+    addresses
 }
 
 /// The members and replicas that may be involved in a replacement.
@@ -82,7 +85,7 @@ struct Replacements<'a> {
     /// The replicas that belong to no service.
     empty: Vec<&'a Row>,
     /// Set if a quorum of voters is reachable and can vote, which any membership change requires.
-    quorum: bool,
+    has_quorum: bool,
 }
 
 impl<'a> Replacements<'a> {
@@ -91,37 +94,51 @@ impl<'a> Replacements<'a> {
         let members = membership.configuration.members();
         let missing = members.filter(|(_, replica)| !reachable.contains(replica)).collect();
         let empty = rows.iter().filter(|row| row.status().is_some_and(|status| status.service.is_none())).collect();
-        let quorum = availability::has_seen_quorum(rows);
-        Replacements { rows, membership, context, missing, empty, quorum }
+        let has_quorum = availability::has_seen_quorum(rows);
+        Replacements { rows, membership, context, missing, empty, has_quorum }
     }
 
     /// Returns the stage of a member's replacement. A candidate counts as the replacement if it has the member's
     /// address, or if it is the only candidate for the only missing member.
     fn stage(&self, slot: Slot, row: Option<&Row>) -> Stage<'a> {
-        let only_one_missing = self.missing.len() == 1;
-        let is_replacement = |candidate: &&Row, all: usize| {
-            row.is_some_and(|row| row.address == candidate.address) || only_one_missing && all == 1
+        let configuration = &self.membership.configuration;
+        let is_replacement = |candidate: &Row, candidate_count: usize| {
+            let has_same_address = row.is_some_and(|row| row.address == candidate.address);
+            let is_only_match = self.missing.len() == 1 && candidate_count == 1;
+            has_same_address || is_only_match
         };
-        if let Some(newcomer) = self.empty.iter().copied().find(|row| is_replacement(row, self.empty.len())) {
-            return Stage::Empty(newcomer);
+
+        for &candidate in &self.empty {
+            if is_replacement(candidate, self.empty.len()) {
+                return Stage::Empty(candidate);
+            }
         }
-        let standbys = self.membership.configuration.standbys();
-        let standby = |row: &'a Row| {
-            let status = row.status()?;
-            let slot = self.membership.configuration.slot_of(status.replica)?;
-            standbys.contains_key(&slot).then_some((row, status, slot))
-        };
-        let mut standing_by = self.rows.iter().filter_map(standby);
-        if let Some((row, status, slot)) = standing_by.find(|(row, ..)| is_replacement(row, standbys.len())) {
-            return Stage::CatchingUp(row, status, slot);
+
+        let standbys = configuration.standbys();
+        for candidate in self.rows {
+            let Some(status) = candidate.status() else { continue };
+            let Some(candidate_slot) = configuration.slot_of(status.replica) else { continue };
+            if standbys.contains_key(&candidate_slot) && is_replacement(candidate, standbys.len()) {
+                return Stage::CatchingUp(candidate, status, candidate_slot);
+            }
         }
+
+        // A promoted replacement looks like any other voter. It shows only in the number of voters, which must have
+        // grown since the bootstrap by at least one for each missing voter.
         let genesis = self.rows.iter().find_map(|row| row.status()?.genesis.as_ref());
-        let extra = genesis
-            .map_or(0, |genesis| self.membership.configuration.voters().len().saturating_sub(genesis.voters.len()));
-        let lost = self.missing.iter().filter(|(slot, _)| is_voter(self.membership, *slot)).count();
-        if is_voter(self.membership, slot) && extra >= lost { Stage::Promoted } else { Stage::NotStarted }
+        let added_voters = match genesis {
+            Some(genesis) => configuration.voters().len().saturating_sub(genesis.voters.len()),
+            None => 0,
+        };
+        let missing_voters = self.missing.iter().filter(|(slot, _)| is_voter(self.membership, *slot)).count();
+        if is_voter(self.membership, slot) && added_voters >= missing_voters {
+            Stage::Promoted
+        } else {
+            Stage::NotStarted
+        }
     }
 
+    /// Returns the finding for an unreachable member, with the steps that remain from `stage`.
     fn unreachable_member(&self, slot: Slot, replica: ReplicaId, row: Option<&Row>, stage: &Stage) -> Finding {
         let local = self.context.local_service.replicas.get(&replica);
         let about = match local {
@@ -133,9 +150,10 @@ impl<'a> Replacements<'a> {
         let message = format!("{role} {slot} is unreachable{why}");
         let problem =
             |message: String, next: &str| Finding::new(Severity::Wrong, Reason::ReplicaSilent, &about, message, next);
+
         // A local pod has no site in its name.
-        let is_local = self.context.has_operator && !about.contains('/');
-        if let Some(site) = sites::site_of(self.rows, replica).filter(|_| !is_local) {
+        let is_local_pod = self.context.has_operator && !about.contains('/');
+        if !is_local_pod && let Some(site) = sites::site_of(self.rows, replica) {
             let next = format!(
                 "check site {site} and the network to it; its own operator repairs it; if the site will not return, see \
                  docs/operations/sites.md#replace-a-lost-site"
@@ -145,14 +163,17 @@ impl<'a> Replacements<'a> {
         if self.context.has_operator {
             return problem(message, &self.operator_advice(slot, stage));
         }
-        if !self.quorum {
+        if !self.has_quorum {
             return problem(message, "restart it with its data");
         }
+
         let replace =
             |address: &str, data| commands(self.rows, self.membership, self.context, address, data, Some(slot));
         match stage {
             Stage::NotStarted => {
-                if let Some((local, failed)) = local.and_then(|local| Some((local, local.failed.as_ref()?))) {
+                if let Some(local) = local
+                    && let Some(failed) = &local.failed
+                {
                     let message = format!("{role} {slot} is unreachable; last error in its log: {failed}");
                     let next =
                         "fix the cause in the error; if its data is lost or damaged, replace it with these commands";
@@ -198,7 +219,7 @@ impl<'a> Replacements<'a> {
             Stage::NotStarted => {
                 "check its pod and its log; if its volume is intact, it rejoins with its data".to_owned()
             }
-            Stage::Empty(_) | Stage::CatchingUp(..) | Stage::Promoted if self.quorum => {
+            Stage::Empty(_) | Stage::CatchingUp(..) | Stage::Promoted if self.has_quorum => {
                 format!("wait: the operator lets the new replica catch up, promotes it, then removes {slot}")
             }
             Stage::Empty(_) | Stage::CatchingUp(..) | Stage::Promoted => {

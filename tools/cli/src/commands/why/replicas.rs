@@ -23,6 +23,7 @@ pub fn findings(rows: &[Row], context: &Context, redundancy: &Redundancy) -> Vec
     if reachable.is_empty() {
         return vec![tls::refusal(rows, context).unwrap_or_else(|| all_unreachable(rows, context))];
     }
+
     let newest = view::membership(rows);
     let mut found = check_service(&reachable, newest, rows, context);
     found.extend(replacing::findings(rows, newest, context));
@@ -36,9 +37,10 @@ pub fn findings(rows: &[Row], context: &Context, redundancy: &Redundancy) -> Vec
     if agreement::is_byzantine(rows) {
         found = byzantine::complete(found, rows, context, redundancy);
     }
-    if found.iter().all(|finding| finding.severity != Severity::Down)
-        && let Some(outage) = availability::outage(rows, |row| context.name(row))
-    {
+
+    // A general lack of progress is reported only if no other finding explains why the service is down.
+    let is_known_down = found.iter().any(|finding| finding.severity == Severity::Down);
+    if !is_known_down && let Some(outage) = availability::outage(rows, |row| context.name(row)) {
         let next = "fix the problems of these voters; if none is listed, check the network between their peer ports";
         found.push(Finding::new(Severity::Down, Reason::NoProgress, &context.service, outage, next));
     }
@@ -75,36 +77,17 @@ fn check_service(
     rows: &[Row],
     context: &Context,
 ) -> Vec<Finding> {
-    let (down, service) = (Severity::Down, &context.service);
+    let service = &context.service;
     let Some(membership) = newest else {
-        let loading = reachable.iter().filter(|(_, status)| status.genesis.is_some()).count();
-        if loading > 0 && agreement::is_byzantine(rows) {
-            return vec![byzantine::unconfirmed(rows, context)];
-        }
-        if loading > 0 {
-            let message = format!(
-                "no replica is serving yet: {loading} of {} reachable replicas are loading their logs",
-                reachable.len()
-            );
-            let next = "wait; loading takes about a second per few hundred megabytes";
-            return vec![
-                Finding::new(down, Reason::NoLeader, service, message, next).with_command(context.command("status")),
-            ];
-        }
-        let message = format!("not bootstrapped yet: no reachable replica has a genesis ({} reached)", reachable.len());
-        let next = if context.has_operator {
-            "wait; the operator bootstraps the service once it reaches all replicas"
-        } else {
-            "once all replicas are up, `lockstep dev` bootstraps its own service; for others, run `lockstep bootstrap`"
-        };
-        return vec![Finding::new(down, Reason::NoGenesis, service, message, next)];
+        return vec![no_membership(reachable, rows, context)];
     };
     let mut found = Vec::new();
     let configuration = &membership.configuration;
     let votes =
         |status: &ReplicaStatus| configuration.slot_of(status.replica).is_some_and(|slot| is_voter(membership, slot));
     let reachable_voters = reachable.iter().filter(|(_, status)| votes(status)).count();
-    let (voters, quorum) = (configuration.voters().len(), configuration.quorum());
+    let voters = configuration.voters().len();
+    let quorum = configuration.quorum();
     if reachable_voters < quorum {
         let message = format!(
             "{reachable_voters} of {voters} voters reachable, but a quorum is {quorum}; reads and writes are blocked"
@@ -115,20 +98,49 @@ fn check_service(
             quorum - reachable_voters
         );
         found.push(
-            Finding::new(down, Reason::QuorumLost, service, message, &next).with_command(context.command("status")),
+            Finding::new(Severity::Down, Reason::QuorumLost, service, message, &next)
+                .with_command(context.command("status")),
         );
     } else if view::leader(rows).is_none() && !agreement::has_leader(rows) {
         found.push(
             no_leader(reachable, configuration, reachable_voters, context).with_command(context.command("status")),
         );
     }
-    found.extend(check_fault_tolerance(reachable, configuration, context));
+
+    if let Some(finding) = check_fault_tolerance(reachable, configuration, context) {
+        found.push(finding);
+    }
     if !membership.settled {
         let message = format!("a membership change (epoch {}) is in progress", configuration.epoch().get());
         let next = "it settles within the next few blocks";
         found.push(Finding::new(Severity::Note, Reason::MembersChanging, service, message, next));
     }
     found
+}
+
+/// Returns the finding for a service whose membership none of the reachable replicas reports.
+fn no_membership(reachable: &[(&Row, &ReplicaStatus)], rows: &[Row], context: &Context) -> Finding {
+    let service = &context.service;
+    let with_genesis = reachable.iter().filter(|(_, status)| status.genesis.is_some()).count();
+    if with_genesis == 0 {
+        let message = format!("not bootstrapped yet: no reachable replica has a genesis ({} reached)", reachable.len());
+        let next = if context.has_operator {
+            "wait; the operator bootstraps the service once it reaches all replicas"
+        } else {
+            "once all replicas are up, `lockstep dev` bootstraps its own service; for others, run `lockstep bootstrap`"
+        };
+        return Finding::new(Severity::Down, Reason::NoGenesis, service, message, next);
+    }
+    // Reconciled Byzantine statuses have no membership unless f+1 replicas agree on one.
+    if agreement::is_byzantine(rows) {
+        return byzantine::unconfirmed(rows, context);
+    }
+    let message = format!(
+        "no replica is serving yet: {with_genesis} of {} reachable replicas are loading their logs",
+        reachable.len()
+    );
+    let next = "wait; loading takes about a second per few hundred megabytes";
+    Finding::new(Severity::Down, Reason::NoLeader, service, message, next).with_command(context.command("status"))
 }
 
 /// Returns the finding for a reachable quorum without a leader.
@@ -142,19 +154,25 @@ fn no_leader(
         |message: String, next: &str| Finding::new(Severity::Down, Reason::NoLeader, &context.service, message, next);
     let voters = configuration.voters().len();
     let message = format!("{reachable_voters} of {voters} voters are reachable, but there is no leader");
+    // A replica on a copied directory or with a damaged log is reachable, but does not vote. Such replicas explain the
+    // missing leader if the others are fewer than a quorum.
+    let prevent_quorum = |abstaining: &[String]| {
+        !abstaining.is_empty() && reachable_voters.saturating_sub(abstaining.len()) < configuration.quorum()
+    };
+
     let copies: Vec<String> =
         reachable.iter().filter(|(row, _)| rollback::is_copy(row)).map(|(row, _)| context.name(row)).collect();
-    if !copies.is_empty() && reachable_voters.saturating_sub(copies.len()) < configuration.quorum() {
+    if prevent_quorum(&copies) {
         let message = format!("{message}; on a copied data directory, and not voting yet: {}", copies.join(", "));
         return finding(message, WarningKind::CopiedVolume.remedy());
     }
+
     let damaged: Vec<String> = reachable
         .iter()
         .filter(|(_, status)| status.not_ready.as_deref().is_some_and(is_log_recovery))
         .map(|(row, _)| context.name(row))
         .collect();
-    let quorum = configuration.quorum();
-    if damaged.is_empty() || reachable_voters.saturating_sub(damaged.len()) >= quorum {
+    if !prevent_quorum(&damaged) {
         let next = "an election normally takes under a second; if this persists, check that the replicas can reach \
                     each other's peer ports (7401)";
         return finding(message, next);
@@ -181,7 +199,8 @@ fn check_fault_tolerance(
     context: &Context,
 ) -> Option<Finding> {
     let initial = reachable.iter().find_map(|(_, status)| status.genesis.as_ref())?.configuration();
-    let (tolerated, original) = (configuration.tolerated(), initial.tolerated());
+    let tolerated = configuration.tolerated();
+    let original = initial.tolerated();
     if context.has_operator || tolerated >= original {
         return None;
     }
@@ -210,7 +229,7 @@ fn check_replica(
     let slot = newest.and_then(|membership| membership.configuration.slot_of(status.replica));
     let deletion_warning = redundancy.deletion_warning(name);
     let is_expendable = deletion_warning.is_none();
-    let replace = if let Some(deletion_warning) = deletion_warning {
+    let replacement_advice = if let Some(deletion_warning) = deletion_warning {
         deletion_warning
     } else if context.has_operator {
         "delete its volume claim and its pod, and the operator replaces the replica".to_owned()
@@ -221,50 +240,58 @@ fn check_replica(
              then remove the old member"
         )
     };
-    let mut found = Vec::new();
+    let local = context.local_service.replicas.get(&status.replica);
+
+    // For a replica that no longer takes part in the service, no other finding matters.
     if let Some(why) = &status.retired {
-        let finding = problem(Reason::Retired, format!("the replica has retired: {why}"), &replace);
-        found.push(match newest.filter(|_| is_expendable && !context.has_operator) {
-            Some(membership) => {
-                let data = context.local_service.replicas.get(&status.replica).map(|local| local.data.as_path());
-                finding.with_command(replacing::commands(rows, membership, context, &row.address, data, slot))
-            }
-            None => finding,
-        });
-        return found;
+        let mut finding = problem(Reason::Retired, format!("the replica has retired: {why}"), &replacement_advice);
+        if is_expendable
+            && !context.has_operator
+            && let Some(membership) = newest
+        {
+            let data = local.map(|local| local.data.as_path());
+            finding = finding.with_command(replacing::commands(rows, membership, context, &row.address, data, slot));
+        }
+        return vec![finding];
     }
-    let removed =
-        newest.is_some_and(|membership| membership.configuration.removed().values().any(|id| *id == status.replica));
-    if removed {
+    if let Some(membership) = newest
+        && membership.configuration.removed().values().any(|removed| *removed == status.replica)
+    {
         let message = "the replica was removed from the service and cannot rejoin, but is still running".to_owned();
-        let finding = problem(Reason::Removed, message, "stop it; its data can be deleted");
-        found.push(match (newest, context.local_service.replicas.get(&status.replica)) {
-            (Some(membership), Some(local)) => {
-                let next = "its data is not needed; these commands start a new replica in its place";
-                let data = Some(local.data.as_path());
-                let commands = replacing::commands(rows, membership, context, &row.address, data, None);
-                Finding { next: next.to_owned(), ..finding }.with_command(commands)
-            }
-            (_, None) | (None, _) => finding,
-        });
-        return found;
+        let Some(local) = local else {
+            return vec![problem(Reason::Removed, message, "stop it; its data can be deleted")];
+        };
+        let next = "its data is not needed; these commands start a new replica in its place";
+        let commands = replacing::commands(rows, membership, context, &row.address, Some(local.data.as_path()), None);
+        return vec![problem(Reason::Removed, message, next).with_command(commands)];
     }
     if status.service.is_none() && newest.is_some() {
         // `replacing` reports empty replicas.
-        return found;
+        return Vec::new();
     }
-    let before = found.len();
-    found.extend(check_divergence(name, status, &replace));
-    let has_diverged = found.len() > before;
-    // `resources` reports a low disk.
-    let is_reported = |error: &&String| is_disk_full(error) && row.usage.is_some_and(|usage| usage.disk_low);
-    if let Some(error) = status.snapshots.trouble.as_ref().filter(|error| !is_reported(error)) {
-        found.push(storage_problem(name, error, context));
+
+    let mut found = Vec::new();
+    let divergence = check_divergence(name, status, &replacement_advice);
+    let has_diverged = divergence.is_some();
+    if let Some(finding) = divergence {
+        found.push(finding);
+    }
+    if let Some(error) = &status.snapshots.trouble {
+        // `resources` reports a low disk.
+        let is_reported = is_disk_full(error) && row.usage.is_some_and(|usage| usage.disk_low);
+        if !is_reported {
+            found.push(storage_problem(name, error, context));
+        }
     }
     if has_diverged {
         return found;
     }
-    let standby = slot.zip(newest).is_some_and(|(slot, membership)| !is_voter(membership, slot));
+
+    // Report only the first of the reasons why the replica may be behind or not ready.
+    let is_standby = match (slot, newest) {
+        (Some(slot), Some(membership)) => !is_voter(membership, slot),
+        _ => false,
+    };
     if let Some(fetch) = status.snapshots.fetching {
         let message =
             format!("fetching the snapshot at height {}: {} of {} chunks", fetch.height, fetch.chunks, fetch.of);
@@ -272,8 +299,10 @@ fn check_replica(
         found.push(Finding::new(Severity::Note, Reason::CatchingUp, name, message, next));
     } else if let Some(stalled) = machine::stalled(row, rows, context) {
         found.push(stalled);
-    } else if let Some((leader, _)) = view::leader(rows).filter(|_| is_cut_off(row, status)) {
-        let member = if standby { "the standby" } else { "the replica" };
+    } else if let Some((leader, _)) = view::leader(rows)
+        && is_cut_off(row, status)
+    {
+        let member = if is_standby { "the standby" } else { "the replica" };
         let message = format!("{member} is not connected to the leader, {}", context.name(leader));
         let next = if context.has_operator {
             "if this persists, check that the two pods can reach each other's peer port (7401)"
@@ -282,12 +311,14 @@ fn check_replica(
              --advertise-peer"
         };
         found.push(problem(Reason::ReplicaNotReady, message, next));
-    } else if standby {
+    } else if is_standby {
         let lag = status.leader_head.map(|_| format!(", {} blocks behind the leader", status.lag()));
         let message = format!("standby (non-voting){}", lag.unwrap_or_default());
-        let next = match slot.filter(|_| !context.has_operator) {
-            Some(slot) => format!("promote it once it has caught up: `lockstep members promote {slot}`"),
-            None => "the operator promotes it once it has caught up".to_owned(),
+        let next = match slot {
+            Some(slot) if !context.has_operator => {
+                format!("promote it once it has caught up: `lockstep members promote {slot}`")
+            }
+            _ => "the operator promotes it once it has caught up".to_owned(),
         };
         found.push(Finding::new(Severity::Note, Reason::CatchingUp, name, message, &next));
     } else if status.lag() >= LAG_THRESHOLD {
@@ -295,7 +326,8 @@ fn check_replica(
         let next = "check again; if the lag does not shrink, its disk or CPU is too slow for the load";
         found.push(problem(Reason::ReplicaBehind, message, next).with_command(context.command("status")));
     } else if let Some(why) = &status.not_ready {
-        // Without a leader no replica is ready. The finding about the service already covers that.
+        // Without a leader no replica is ready, and the finding about the service already covers that.
+        let knows_leader = status.leader.is_some() || status.role == Role::Leader;
         let is_stuck = matches!(row.not_ready_code, Some(NotReadyCode::DiskStalled | NotReadyCode::Unresponsive));
         if is_stuck {
             let next = "check its disk, which may be full, failing or overloaded";
@@ -303,7 +335,7 @@ fn check_replica(
         } else if status.leader.is_none() && is_log_recovery(why) {
             let next = "it fetches the missing blocks from any replica that has them";
             found.push(Finding::new(Severity::Note, Reason::CatchingUp, name, why.clone(), next));
-        } else if !has_known_cause(row) && (status.leader.is_some() || status.role == Role::Leader) {
+        } else if knows_leader && !has_known_cause(row) {
             let next = "check again; it becomes ready once it is connected to the leader and has caught up";
             found.push(problem(Reason::ReplicaNotReady, format!("not ready: {why}"), next));
         }

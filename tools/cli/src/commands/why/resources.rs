@@ -10,12 +10,20 @@ use crate::view::Row;
 
 /// Returns the findings about resources that have run out or are damaged.
 pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
-    let checks = [disk, connections, corruption];
-    let of_replicas = rows.iter().flat_map(|row| checks.iter().filter_map(move |check| check(row, context)));
-    let warnings = rows.iter().flat_map(|row| row.warnings.iter().filter_map(move |it| warning(it, row, context)));
-    of_replicas.chain(warnings).chain(quota(rows, context)).chain(capacity(rows, context)).collect()
+    let mut found = Vec::new();
+    for row in rows {
+        let of_replica = [disk(row, context), connections(row, context), corruption(row, context)];
+        found.extend(of_replica.into_iter().flatten());
+    }
+    for row in rows {
+        found.extend(row.warnings.iter().filter_map(|reported| warning(reported, row, context)));
+    }
+    let of_service = [quota(rows, context), capacity(rows, context)];
+    found.extend(of_service.into_iter().flatten());
+    found
 }
 
+/// Turns a replica's warning into a finding, unless another finding covers it.
 fn warning(warning: &Warning, row: &Row, context: &Context) -> Option<Finding> {
     if let Some(finding) = super::rollback::finding(warning, row, context) {
         return Some(finding);
@@ -33,7 +41,9 @@ fn warning(warning: &Warning, row: &Row, context: &Context) -> Option<Finding> {
 }
 
 fn disk(row: &Row, context: &Context) -> Option<Finding> {
-    row.usage.filter(|usage| usage.disk_low)?;
+    if !row.usage?.disk_low {
+        return None;
+    }
     let message = "the disk is nearly full, so writes that do not shrink the state may be refused";
     let next = match context.has_operator {
         true => "delete data, or raise spec.storage.size; the storage class must allow volume expansion",
@@ -62,6 +72,7 @@ fn quota(rows: &[Row], context: &Context) -> Option<Finding> {
     Some(Finding::new(Severity::Wrong, Reason::QuotaNearlyFull, &context.service, message, &next))
 }
 
+/// Returns a finding if the quota is above what a replica's memory and volume hold.
 fn capacity(rows: &[Row], context: &Context) -> Option<Finding> {
     let message = overcommitment(rows)?;
     let next = match (context.has_operator, newest_usage(rows)?.quota_automatic) {

@@ -12,12 +12,21 @@ use crate::view::Row;
 /// Returns the findings about the replicas' certificates and ports.
 pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
     let now = SystemTime::now();
-    let of_replica = |(row, tls): (&Row, &TlsStatus)| {
+    let mut found = Vec::new();
+    for row in rows {
+        let Some(tls) = &row.tls else { continue };
         let name = context.name(row);
-        [reload(tls, &name, context), expiry(tls, now, &name, context)]
-    };
-    let of_replicas = rows.iter().filter_map(|row| Some((row, row.tls.as_ref()?))).flat_map(of_replica);
-    of_replicas.chain([plaintext(rows, context)]).flatten().collect()
+        if let Some(finding) = reload(tls, &name, context) {
+            found.push(finding);
+        }
+        if let Some(finding) = expiry(tls, now, &name, context) {
+            found.push(finding);
+        }
+    }
+    if let Some(finding) = plaintext(rows, context) {
+        found.push(finding);
+    }
+    found
 }
 
 /// Returns the finding for a service none of whose replicas responded, if TLS is the cause.
@@ -31,12 +40,14 @@ pub fn refusal(rows: &[Row], context: &Context) -> Option<Finding> {
     Some(Finding::new(Severity::Down, Reason::TlsFailed, &context.service, message, next))
 }
 
+/// Returns a finding if a replica cannot use its current certificate files.
 fn reload(tls: &TlsStatus, name: &str, context: &Context) -> Option<Finding> {
+    let message = tls::reload_error(tls)?;
     let next = match context.has_operator {
         true => "correct the replicas' TLS Secret; no restart is needed",
         false => "correct the files in the replica's --tls-dir; no restart is needed",
     };
-    Some(Finding::new(Severity::Wrong, Reason::CertificateNotLoaded, name, tls::reload_error(tls)?, next))
+    Some(Finding::new(Severity::Wrong, Reason::CertificateNotLoaded, name, message, next))
 }
 
 fn expiry(tls: &TlsStatus, now: SystemTime, name: &str, context: &Context) -> Option<Finding> {
@@ -50,10 +61,10 @@ fn expiry(tls: &TlsStatus, now: SystemTime, name: &str, context: &Context) -> Op
     Some(Finding::new(severity, Reason::CertificateExpiring, name, message, next))
 }
 
+/// Returns a note if any replica that has certificates also accepts clients without one.
 fn plaintext(rows: &[Row], context: &Context) -> Option<Finding> {
-    let optional = |tls: &&TlsStatus| !tls.clients_required;
-    let counts = rows.iter().filter_map(|row| row.tls.as_ref()).filter(optional).map(|tls| tls.plaintext_clients);
-    let open = counts.reduce(u64::saturating_add)?;
+    let accepting_plaintext = rows.iter().filter_map(|row| row.tls.as_ref()).filter(|tls| !tls.clients_required);
+    let open = accepting_plaintext.map(|tls| tls.plaintext_clients).reduce(u64::saturating_add)?;
     let message = format!("the client port also accepts plaintext, which has no roles (open connections: {open})");
     let next = match context.has_operator {
         true => "give every client a certificate, then set spec.tls.clients to Required",

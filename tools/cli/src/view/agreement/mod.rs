@@ -2,6 +2,17 @@
 //!
 //! [`reconcile`] replaces what each replica says about the service as a whole, so that the commands can read any row.
 //! What a replica says about itself stays. Statuses are not signed, so a replica is known only by its address.
+//!
+//! For example, with four voters (f = 1), of which r4 claims to lead:
+//!
+//! ```text
+//!       as reported              after `reconcile`
+//!       role       leader        role       leader
+//! r1    leader     r1            leader     r1
+//! r2    follower   r1            follower   r1
+//! r3    follower   r1            follower   r1
+//! r4    leader     r4            follower   r1
+//! ```
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -26,18 +37,23 @@ pub fn is_byzantine(rows: &[Row]) -> bool {
 
 /// Returns the number of replicas that may lie, according to the most widely reported membership and the credentials.
 pub fn liars_max(rows: &[Row]) -> usize {
-    let least = rows.iter().map(|row| row.known_liars_max).fold(1, usize::max);
-    let commonest = tally(configurations(rows)).into_iter().max_by_key(|(_, count)| *count);
-    match is_byzantine(rows) {
-        true => commonest.map_or(least, |(members, _)| members.liars_max().max(least)),
-        false => 0,
+    if !is_byzantine(rows) {
+        return 0;
+    }
+    // The reports may raise f, but not lower it below 1 or below what certificates prove.
+    let lower_bound = rows.iter().map(|row| row.known_liars_max).fold(1, usize::max);
+    let most_reported = tally(configurations(rows)).into_iter().max_by_key(|(_, count)| *count);
+    match most_reported {
+        Some((configuration, _)) => configuration.liars_max().max(lower_bound),
+        None => lower_bound,
     }
 }
 
 /// Applies the fault model and the f that certificates prove to a replica of `service`.
 pub fn hold_to_model(row: &mut Row, service: ServiceId, known: &Configuration) {
     if row.status().is_some_and(|status| status.service == Some(service)) {
-        (row.byzantine, row.known_liars_max) = (true, known.liars_max());
+        row.byzantine = true;
+        row.known_liars_max = known.liars_max();
     }
 }
 
@@ -47,9 +63,12 @@ pub fn hold_to_history(row: &mut Row, service: ServiceId, history: &History) {
     let newest = history.newest();
     hold_to_model(row, service, newest);
     let Ok(status) = &mut row.response else { return };
-    let height = history.changes_from(Epoch::FIRST).last().map_or(Height::ZERO, |change| change.header.height);
-    let claimed = status.membership.take().filter(|it| it.configuration.epoch() <= newest.epoch());
-    status.membership = claimed.map(|_| Membership { configuration: newest.clone(), height, settled: true });
+
+    let Some(claimed) = status.membership.take() else { return };
+    if claimed.configuration.epoch() <= newest.epoch() {
+        let height = history.changes_from(Epoch::FIRST).last().map_or(Height::ZERO, |change| change.header.height);
+        status.membership = Some(Membership { configuration: newest.clone(), height, settled: true });
+    }
 }
 
 /// Returns the address of each member on which f+1 replicas agree. While fewer have responded, all of them must agree,
@@ -58,50 +77,76 @@ pub fn addresses(rows: &[Row], reports: &AddressReports) -> BTreeMap<ReplicaId, 
     let responding: BTreeSet<&ReplicaId> = reports.values().flatten().collect();
     let needed = responding.len().min(liars_max(rows) + 1);
     let mut agreed: Vec<_> = reports.iter().filter(|(_, reporters)| reporters.len() >= needed).collect();
-    // The last address of a member wins.
+    // The map keeps the last address of each member, which this order makes the one with the most reporters.
     agreed.sort_by_key(|(_, reporters)| reporters.len());
     agreed.into_iter().map(|(pair, _)| pair.clone()).collect()
 }
 
 /// Keeps one row for each replica. A replica that claims another's ID does not hide the one at that member's address.
 pub fn drop_duplicates(rows: &mut Vec<Row>, addresses: &BTreeMap<ReplicaId, String>) {
-    let is_at_home = |row: &Row| row.replica.and_then(|replica| addresses.get(&replica)) == Some(&row.address);
-    rows.sort_by_key(|row| (row.response.is_err(), !is_at_home(row)));
+    // The first row of each replica is kept, so the rows that have responded at the member's own address go first.
+    let is_at_member_address =
+        |row: &Row| row.replica.and_then(|replica| addresses.get(&replica)) == Some(&row.address);
+    rows.sort_by_key(|row| (row.response.is_err(), !is_at_member_address(row)));
+
+    // Before the other rows are dropped, record whether one of them has a higher head.
     let heads: Vec<_> = rows.iter().filter_map(Row::status).map(|status| (status.replica, status.head)).collect();
+    let has_higher_duplicate =
+        |own: &ReplicaStatus| heads.iter().any(|(replica, head)| *replica == own.replica && *head > own.head);
     for row in rows.iter_mut() {
-        row.is_contested = row
-            .status()
-            .is_some_and(|own| heads.iter().any(|(replica, head)| *replica == own.replica && *head > own.head));
+        row.is_contested = row.status().is_some_and(has_higher_duplicate);
     }
+
     let mut seen = BTreeSet::new();
-    rows.retain(|row| row.replica.is_none_or(|replica| seen.insert(replica)));
+    rows.retain(|row| match row.replica {
+        Some(replica) => seen.insert(replica),
+        None => true,
+    });
 }
 
 /// Replaces each replica's claims about the genesis, the members and the leader by those of f+1 replicas. Without
 /// such agreement, the members and the leader become unknown.
 pub fn reconcile(rows: &mut [Row]) {
-    rows.iter_mut().for_each(escape_texts);
-    if let Some(genesis) = genesis(rows).cloned() {
-        rows.iter_mut().for_each(|row| hold_to_genesis(row, &genesis));
+    for row in rows.iter_mut() {
+        escape_texts(row);
     }
+    // Replicas of other services are discarded first, so that their reports do not count below.
+    if let Some(genesis) = genesis(rows).cloned() {
+        for row in rows.iter_mut() {
+            hold_to_genesis(row, &genesis);
+        }
+    }
+
+    // Find what f+1 replicas agree on.
     let membership = membership(rows);
     let configuration = membership.as_ref().map(|membership| &membership.configuration);
     let members = configuration.map(|configuration| members(rows, configuration)).unwrap_or_default();
-    let leader = configuration.and_then(|it| voters(rows, it).agree(|row| row.status()?.leader));
-    let timers_fail = reports_of(rows, configuration).confirm(|row| row.timer_failure.is_some());
+    let leader = configuration.and_then(|configuration| voters(rows, configuration).agree(|row| row.status()?.leader));
+    let is_timer_failure_confirmed = reports_of(rows, configuration).confirm(|row| row.timer_failure.is_some());
+
+    // Write that into every row.
     for row in rows {
-        row.timer_failure.take_if(|_| !timers_fail);
+        if !is_timer_failure_confirmed {
+            row.timer_failure = None;
+        }
         let Ok(status) = &mut row.response else { continue };
-        (status.membership, status.members, status.leader) = match status.genesis {
-            Some(_) => (membership.clone(), members.clone(), leader),
-            None => (None, Vec::new(), None),
-        };
-        status.slot = configuration.and_then(|configuration| configuration.slot_of(status.replica)).or(status.slot);
-        status.role = match status.role {
-            _ if status.leader == Some(status.replica) => Role::Leader,
-            Role::Leader => Role::Follower,
-            role => role,
-        };
+        if status.genesis.is_some() {
+            status.membership.clone_from(&membership);
+            status.members.clone_from(&members);
+            status.leader = leader;
+        } else {
+            status.membership = None;
+            status.members = Vec::new();
+            status.leader = None;
+        }
+        if let Some(slot) = configuration.and_then(|configuration| configuration.slot_of(status.replica)) {
+            status.slot = Some(slot);
+        }
+        if status.leader == Some(status.replica) {
+            status.role = Role::Leader;
+        } else if status.role == Role::Leader {
+            status.role = Role::Follower;
+        }
     }
 }
 
@@ -149,13 +194,22 @@ pub fn is_ready(rows: &[Row]) -> bool {
 ///
 /// The membership of such rows is the true one, and so is its f, because [`membership`] has applied [`liars_max`].
 pub fn reports(rows: &[Row]) -> ReportSet<'_, Row> {
-    reports_of(rows, view::membership(rows).filter(|_| is_byzantine(rows)).map(|it| &it.configuration))
+    if !is_byzantine(rows) {
+        return reports_of(rows, None);
+    }
+    let configuration = view::membership(rows).map(|membership| &membership.configuration);
+    reports_of(rows, configuration)
 }
 
+/// Returns the reports of the voters of `configuration`, or all reports if the voters are unknown.
 fn reports_of<'a>(rows: &'a [Row], configuration: Option<&Configuration>) -> ReportSet<'a, Row> {
-    configuration.map_or_else(|| ReportSet::assuming(liars_max(rows), rows), |known| voters(rows, known))
+    match configuration {
+        Some(configuration) => voters(rows, configuration),
+        None => ReportSet::assuming(liars_max(rows), rows),
+    }
 }
 
+/// Counts how often each distinct item occurs.
 fn tally<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<(T, usize)> {
     let mut counts: Vec<(T, usize)> = Vec::new();
     for item in items {
@@ -170,7 +224,8 @@ fn tally<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<(T, usize)> {
 /// Iterates over the configurations that replicas report and in which they vote.
 fn configurations(rows: &[Row]) -> impl Iterator<Item = &Configuration> {
     rows.iter().filter_map(Row::status).filter_map(|status| {
-        Some(&status.membership.as_ref()?.configuration).filter(|configuration| votes(status, configuration))
+        let configuration = &status.membership.as_ref()?.configuration;
+        votes(status, configuration).then_some(configuration)
     })
 }
 
@@ -179,8 +234,10 @@ pub fn votes(status: &ReplicaStatus, configuration: &Configuration) -> bool {
     configuration.voters().values().any(|voter| *voter == status.replica)
 }
 
+/// Returns one report for each voter of `configuration` that has responded.
 fn voters<'a>(rows: &'a [Row], configuration: &Configuration) -> ReportSet<'a, Row> {
-    ReportSet::voters(configuration, |id| rows.iter().find(|row| row.status().is_some_and(|it| it.replica == id)))
+    let row_of = |voter| rows.iter().find(|row| row.status().is_some_and(|status| status.replica == voter));
+    ReportSet::voters(configuration, row_of)
 }
 
 /// Returns the newest membership that f+1 of its voters report. An invented one cannot lower f, because the most widely
@@ -190,18 +247,19 @@ fn membership(rows: &[Row]) -> Option<Membership> {
     candidates.retain(|(configuration, count)| *count > configuration.liars_max().max(liars_max(rows)));
     let (newest, _) = candidates.into_iter().max_by_key(|(configuration, _)| configuration.epoch())?;
     let mut reported = rows.iter().filter_map(|row| row.status()?.membership.as_ref());
+    let agreed = reported.find(|membership| membership.configuration == *newest)?;
     // A change is final once it is certified.
-    reported.find(|membership| membership.configuration == *newest).map(|it| Membership { settled: true, ..it.clone() })
+    Some(Membership { settled: true, ..agreed.clone() })
 }
 
 /// Returns each member with the progress that f+1 voters have seen.
 fn members(rows: &[Row], configuration: &Configuration) -> Vec<MemberStatus> {
     let member = |(slot, replica)| {
-        let seen = |row: &Row| {
-            let entry = row.status()?.members.iter().find(|it| it.slot == slot)?;
+        let acknowledged_height = |row: &Row| {
+            let entry = row.status()?.members.iter().find(|member| member.slot == slot)?;
             entry.connected.then_some(entry.acknowledged)
         };
-        let agreed = voters(rows, configuration).reach(seen);
+        let agreed = voters(rows, configuration).reach(acknowledged_height);
         let votes = configuration.voter(slot).is_some();
         MemberStatus { replica, slot, acknowledged: agreed.unwrap_or_default(), connected: agreed.is_some(), votes }
     };
@@ -227,10 +285,17 @@ fn escape_texts(row: &mut Row) {
     match &mut row.response {
         Err(reason) => escape(reason),
         Ok(status) => {
-            let divergence = status.divergence.as_mut().map(|divergence| &mut divergence.text);
-            let optional = [status.not_ready.as_mut(), status.retired.as_mut(), status.snapshots.trouble.as_mut()];
-            let always = [&mut status.version, &mut status.state_machine];
-            optional.into_iter().flatten().chain(divergence).chain(always).for_each(escape);
+            escape(&mut status.version);
+            escape(&mut status.state_machine);
+            let optional_texts = [
+                status.not_ready.as_mut(),
+                status.retired.as_mut(),
+                status.snapshots.trouble.as_mut(),
+                status.divergence.as_mut().map(|divergence| &mut divergence.text),
+            ];
+            for text in optional_texts.into_iter().flatten() {
+                escape(text);
+            }
         }
     }
 }
