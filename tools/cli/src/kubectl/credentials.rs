@@ -54,10 +54,12 @@ pub async fn run(cluster: &ClusterOptions, args: &CredentialsArgs) -> Result<(),
     let service = access.service(cluster.service.as_deref()).await?;
     check_issuer(&service)?;
     let is_listed = is_listed(&service, &args.secret, &grant)?;
-    let identity = Identity::client(ServiceName::new(&access.namespace, &service.name_any()).map_err(invalid)?, grant);
+    let service_name = ServiceName::new(&access.namespace, &service.name_any()).map_err(invalid)?;
+    let identity = Identity::client(service_name, grant);
     if let Some(directory) = &args.output_dir {
         check_replaceable(directory, Some(&identity))?;
     }
+
     // This read also fails for a user who could not wait for the Secret, before anything has changed.
     let existing = read(&access, &args.secret).await?;
     if !is_listed {
@@ -67,6 +69,7 @@ pub async fn run(cluster: &ClusterOptions, args: &CredentialsArgs) -> Result<(),
         }
         add_entry(&access, &service, args).await?;
     }
+
     let (pem, material) = wait(&access, &service, args, &identity).await?;
     if let Some(directory) = &args.output_dir {
         write_certificate(directory, &pem)?;
@@ -78,12 +81,13 @@ pub async fn run(cluster: &ClusterOptions, args: &CredentialsArgs) -> Result<(),
 fn check_issuer(service: &ReplicatedService) -> Result<(), CliError> {
     let name = service.name_any();
     let status = service.status.as_ref().and_then(|status| status.tls.as_ref());
+    let has_certificates = status.is_some_and(|status| status.admin_secret.is_some());
     match &service.spec.tls {
         Some(settings) if settings.secrets.is_some() => Err(CliError::Usage(format!(
             "service {name} uses your own certificates (spec.tls.secrets), so the operator has no CA for it; get the \
              certificate from your issuer"
         ))),
-        None if status.is_none_or(|status| status.admin_secret.is_none()) => Err(CliError::Usage(format!(
+        None if !has_certificates => Err(CliError::Usage(format!(
             "service {name} has no certificates yet; if it is new, wait until it is ready; otherwise set spec.tls \
              first, which restarts its pods one at a time"
         ))),
@@ -95,7 +99,8 @@ fn check_issuer(service: &ReplicatedService) -> Result<(), CliError> {
 fn is_listed(service: &ReplicatedService, secret: &str, grant: &Grant) -> Result<bool, CliError> {
     let mut entries = service.spec.tls.iter().flat_map(|settings| &settings.client_certificates);
     let Some(entry) = entries.find(|entry| entry.secret_name == secret) else { return Ok(false) };
-    if entry.role.parse().and_then(|role| Grant::new(role, entry.prefixes.clone())).as_ref() == Ok(grant) {
+    let listed_grant = entry.role.parse().and_then(|role| Grant::new(role, entry.prefixes.clone()));
+    if listed_grant.as_ref() == Ok(grant) {
         return Ok(true);
     }
     Err(CliError::Usage(format!(
@@ -137,13 +142,15 @@ fn issued(secret: &Secret, identity: &Identity) -> Option<(Pem, Material)> {
     Some((pem, material))
 }
 
+/// Polls the Secret until it holds a certificate for `identity`, or the timeout has passed.
 async fn wait(
     access: &Access,
     service: &ReplicatedService,
     args: &CredentialsArgs,
     identity: &Identity,
 ) -> Result<(Pem, Material), CliError> {
-    let (started, _spinner) = (Instant::now(), spinner("waiting for the operator"));
+    let started = Instant::now();
+    let _spinner = spinner("waiting for the operator");
     loop {
         if let Some(found) = read(access, &args.secret).await?.and_then(|secret| issued(&secret, identity)) {
             return Ok(found);
@@ -160,7 +167,9 @@ async fn wait(
 }
 
 fn print(access: &Access, args: &CredentialsArgs, material: &Material) -> Result<(), CliError> {
-    let (secret, namespace, identity) = (&args.secret, &access.namespace, material.identity().to_string());
+    let secret = &args.secret;
+    let namespace = &access.namespace;
+    let identity = material.identity().to_string();
     let not_after = timestamp(material.certificate().not_after);
     let directory = args.output_dir.as_ref().map(|directory| directory.display().to_string());
     let mut text = format!(
@@ -173,7 +182,9 @@ The operator renews it. Mount the whole Secret, because a subPath mount gets no 
     - volumeMounts: [{{name: lockstep-tls, mountPath: /etc/lockstep/tls, readOnly: true}}]
       env: [{{name: LOCKSTEP_TLS, value: /etc/lockstep/tls}}]"
     );
-    text.extend(directory.iter().map(|it| format!("\n\n{it} holds a copy, which expires at {not_after}.")));
+    if let Some(directory) = &directory {
+        text += &format!("\n\n{directory} holds a copy, which expires at {not_after}.");
+    }
     let value = json!({
         "secret": secret, "namespace": namespace, "identity": identity, "notAfter": not_after, "directory": directory,
     });
@@ -185,5 +196,5 @@ fn secret_name(text: &str) -> Result<String, &'static str> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let is_label = |label: &str| !label.is_empty() && label.trim_matches('-') == label && label.bytes().all(is_allowed);
     let is_valid = text.len() <= 253 && text.split('.').all(is_label);
-    is_valid.then(|| text.to_owned()).ok_or("expected up to 253 lower-case letters, digits, hyphens and dots")
+    if is_valid { Ok(text.to_owned()) } else { Err("expected up to 253 lower-case letters, digits, hyphens and dots") }
 }

@@ -22,11 +22,9 @@ const MANAGED_OPTIONS: [(&str, &str); 4] = [
 
 /// Adapts all subcommands of `command`.
 pub fn adapt(command: Command) -> Command {
-    grouped(
-        command
-            .mut_subcommands(adapt_one)
-            .mut_subcommand(crate::kubectl::recover::NAME, |_| crate::kubectl::recover::command()),
-    )
+    let command = command.mut_subcommands(adapt_one);
+    let command = command.mut_subcommand(crate::kubectl::recover::NAME, |_| crate::kubectl::recover::command());
+    grouped(command)
 }
 
 fn adapt_one(command: Command) -> Command {
@@ -53,6 +51,7 @@ fn reject_if_managed(arg: Arg) -> Arg {
     let Some((_, why)) = MANAGED_OPTIONS.iter().find(|(id, _)| arg.get_id() == id) else { return arg };
     let arg = arg.hide(true).env(Resettable::Reset).default_value(Resettable::Reset);
     let id = arg.get_id().to_string();
+    // The parser always fails, but clap requires it to have the type of the option's field.
     if id == "admin_token_file" || id == "data_dir" {
         arg.value_parser(|_: &str| Err::<std::path::PathBuf, &'static str>(why))
     } else {
@@ -65,7 +64,8 @@ fn adapt_examples(help: &str) -> String {
     // Every start of the plugin rewrites all commands, so the patterns are compiled only once.
     static PATTERNS: LazyLock<[Regex; 3]> = LazyLock::new(|| {
         let options = r"\s+--(?:endpoints|admin-token-file|admin-token|data-dir)[ =]\S+";
-        let (program, dev_hint) = (r"(^|[^\w/.`-])(?:kubectl )?lockstep (\w)", r" \(with `lockstep dev` running\)");
+        let program = r"(^|[^\w/.`-])(?:kubectl )?lockstep (\w)";
+        let dev_hint = r" \(with `lockstep dev` running\)";
         [options, program, dev_hint].map(|pattern| Regex::new(pattern).expect("a pattern"))
     });
     let [options, program, dev_hint] = &*PATTERNS;

@@ -27,7 +27,8 @@ pub struct Inspection {
 impl Inspection {
     pub async fn new(cluster: &ClusterOptions, mut options: ServiceOptions) -> Result<Self, CliError> {
         let access = cluster.access().await?;
-        let state = gather::gather(&access, access.service(cluster.service.as_deref()).await?).await?;
+        let service = access.service(cluster.service.as_deref()).await?;
+        let state = gather::gather(&access, service).await?;
         let rows = Connection::open(&access, &state, &mut options).await?.rows(&options).await?;
         Ok(Inspection { access, state, rows })
     }
@@ -50,7 +51,8 @@ impl Connection {
     pub async fn open(access: &Access, state: &ClusterState, options: &mut ServiceOptions) -> Result<Self, CliError> {
         // Without any route, the options would lead to whatever listens at the default endpoint.
         options.routes = options.routes.clone().exclusive();
-        let (service, pods) = (&state.resource, known_pods(state));
+        let service = &state.resource;
+        let pods = known_pods(state);
         if pods.is_empty() && state.pods.is_none() {
             return Ok(Connection::Closed("the service's pods are unknown".to_owned()));
         } else if pods.is_empty() || state.is_stopped() {
@@ -78,13 +80,15 @@ impl Connection {
         };
         // Accept replicas of any service, so that the diagnosis can report a mismatch.
         let rows = fetch_statuses(&ServiceOptions { service_id: None, ..options.clone() }).await?;
-        Ok(match forwards.refusal().filter(|_| rows.iter().all(|row| row.response.is_err())) {
-            Some(reason) => Err(reason),
-            None => Ok(forwards.explained(rows)),
-        })
+        let is_none_reachable = rows.iter().all(|row| row.response.is_err());
+        if is_none_reachable && let Some(reason) = forwards.refusal() {
+            return Ok(Err(reason));
+        }
+        Ok(Ok(forwards.explained(rows)))
     }
 }
 
+/// Like [`pod_names`], for the pods that were gathered.
 pub fn known_pods(state: &ClusterState) -> Vec<String> {
     pod_names(&state.resource, state.pods.as_deref().unwrap_or_default())
 }
@@ -99,12 +103,15 @@ pub fn pod_names(service: &ReplicatedService, pods: &[Pod]) -> Vec<String> {
     names.into_iter().collect()
 }
 
+/// Diagnoses a service from its objects and from `rows`, with advice that names its pods and its cluster.
 pub fn diagnose(access: &Access, state: &ClusterState, rows: Result<&[Row], &str>) -> Diagnosis {
-    let (namespace, name) = (&access.namespace, state.resource.name_any());
+    let namespace = &access.namespace;
+    let name = state.resource.name_any();
     let members = state.resource.status.iter().flat_map(|status| &status.members);
     let pods: BTreeMap<ReplicaId, String> =
         members.filter_map(|member| Some((ReplicaId::parse(&member.replica_id)?, member.pod.clone()?))).collect();
     let wasm = state.resource.spec.state_machine.wasm.as_ref();
     let wanted_code = wasm.and_then(|wasm| wasm.sha256.parse().ok());
-    why::of_cluster(state, rows, &Context { wanted_code, ..Context::of_cluster(&access.tools, namespace, &name, pods) })
+    let context = Context { wanted_code, ..Context::of_cluster(&access.tools, namespace, &name, pods) };
+    why::of_cluster(state, rows, &context)
 }

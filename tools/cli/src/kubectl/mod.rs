@@ -82,6 +82,7 @@ pub fn main() -> ExitCode {
     let command = help::adapt(<Kubectl as clap::CommandFactory>::command());
     let arguments = normalize(&command, std::env::args_os());
     let matches = command.get_matches_from(arguments);
+    // The plugin's `recover` has other options than `Command::Recover`, so it cannot be parsed into a `Kubectl`.
     if let Some(options) = matches.subcommand_matches(recover::NAME) {
         let cluster = ClusterOptions::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         let args = recover::RecoverArgs::from_arg_matches(options).unwrap_or_else(|error| error.exit());
@@ -177,6 +178,8 @@ async fn forwarded(cluster: &ClusterOptions, mut command: Command) -> Result<(),
     let access = cluster.access().await?;
     let service = access.service(cluster.service.as_deref()).await?;
     let name = service.name_any();
+
+    // The operator manages the code and the quota, so these commands must take the resource into account.
     if let Command::Machine(args) = &mut command {
         args.set_operator(Operator::of(&service, &access.tools));
     }
@@ -187,18 +190,27 @@ async fn forwarded(cluster: &ClusterOptions, mut command: Command) -> Result<(),
             "the operator applies spec.quota and spec.retention; to make this change, run:\n  {patch}"
         )));
     }
+
+    // Read the certificates, the token and the key that the command needs.
     let certificates = match command.service_mut() {
         Some(options) => k8s::tls::certificates(&access, &service, options).await?,
         None => None,
     };
-    if let Some(token) = command.token_mut().filter(|_| certificates.is_none()) {
+    if let Some(token) = command.token_mut()
+        && certificates.is_none()
+    {
         token.admin_token_file = None;
         token.admin_token = Some(access.token(&name).await?);
     }
     let needs_credentials = service.spec.fault_model == FaultModel::Byzantine && command.need() != Need::Nothing;
-    if let Some(options) = command.service_mut().filter(|it| needs_credentials && it.credentials_dir().is_none()) {
+    if needs_credentials
+        && let Some(options) = command.service_mut()
+        && options.credentials_dir().is_none()
+    {
         options.credentials = Some(Arc::new(access.credentials(&name).await?));
     }
+
+    // Route the command to the pods.
     if service.spec.replicas == 0 {
         return Err(CliError::Failed(format!("service {name} is stopped; set spec.replicas to start it")));
     }
@@ -213,6 +225,7 @@ async fn forwarded(cluster: &ClusterOptions, mut command: Command) -> Result<(),
     if let Some(options) = command.service_mut() {
         forwards.apply_to(options, &service, certificates);
     }
+
     let result = execute(command).await;
     if result.is_err() {
         for (pod, reason) in forwards.broken() {
@@ -235,8 +248,13 @@ impl Forwards {
     /// Routes a command's connections through these forwards, and defaults its service ID to the resource's.
     fn apply_to(&self, options: &mut ServiceOptions, service: &ReplicatedService, tls: Option<Certificates>) {
         options.endpoints.clone_from(&self.endpoints);
-        options.routes = tls.map_or_else(|| self.routes.clone(), |tls| self.routes.clone().with_tls(tls));
-        let known = service.status.as_ref().and_then(|status| status.service_id.as_deref());
-        options.service_id = options.service_id.or_else(|| ServiceId::parse(known?));
+        options.routes = match tls {
+            Some(tls) => self.routes.clone().with_tls(tls),
+            None => self.routes.clone(),
+        };
+        if options.service_id.is_none() {
+            let reported = service.status.as_ref().and_then(|status| status.service_id.as_deref());
+            options.service_id = reported.and_then(ServiceId::parse);
+        }
     }
 }

@@ -46,7 +46,9 @@ fn markdown() -> String {
     for (title, names) in GROUPS {
         writeln!(page, "\n## {title}").unwrap();
         for name in names {
-            let [local, plugin] = programs.each_ref().map(|it| it.find_subcommand(name).filter(|it| !it.is_hide_set()));
+            let [local, plugin] = programs
+                .each_ref()
+                .map(|program| program.find_subcommand(name).filter(|command| !command.is_hide_set()));
             if let Some(command) = local {
                 section(&mut page, "lockstep", command, plugin.is_none());
             }
@@ -65,7 +67,7 @@ fn section(page: &mut String, parent: &str, command: &Command, is_local: bool) {
     if is_local {
         page.push_str("\nThe plugin does not have this command.\n");
     }
-    let has = |command: &Command, arg: &Arg| command.get_arguments().any(|it| it.get_help() == arg.get_help());
+    let has = |command: &Command, arg: &Arg| command.get_arguments().any(|own| own.get_help() == arg.get_help());
     let shared: Vec<Command> =
         shared_options().into_iter().filter(|set| set.get_arguments().all(|arg| has(command, arg))).collect();
     table(page, command.get_arguments().filter(|arg| !shared.iter().any(|set| has(set, arg))));

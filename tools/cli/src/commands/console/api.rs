@@ -47,10 +47,11 @@ impl Fields {
     }
 
     pub fn optional_bytes(&self, name: &str) -> Result<Option<Bytes>, CliError> {
-        match [name, &format!("{name}Hex")].map(|field| self.0.get(field).filter(|value| !value.is_null())) {
-            [None, None] => Ok(None),
-            [Some(Value::String(text)), None] => Ok(Some(text.clone().into())),
-            [None, Some(Value::String(digits))] => Format { hex: true, ..Format::default() }.decode(digits).map(Some),
+        let field = |name: &str| self.0.get(name).filter(|value| !value.is_null());
+        match (field(name), field(&format!("{name}Hex"))) {
+            (None, None) => Ok(None),
+            (Some(Value::String(text)), None) => Ok(Some(text.clone().into())),
+            (None, Some(Value::String(digits))) => Format { hex: true, ..Format::default() }.decode(digits).map(Some),
             _ => Err(Self::invalid(name)),
         }
     }
@@ -62,7 +63,10 @@ impl Fields {
     /// Returns the page after `after` of the names with `prefix`.
     pub fn range(&self) -> Result<Range, CliError> {
         let range = Range::new(self.optional_bytes("prefix")?.unwrap_or_default(), PAGE_ITEMS);
-        Ok(self.optional_bytes("after")?.into_iter().fold(range, |range, after| range.after(&after)))
+        match self.optional_bytes("after")? {
+            Some(after) => Ok(range.after(&after)),
+            None => Ok(range),
+        }
     }
 
     pub fn text(&self, name: &str) -> Result<&str, CliError> {
@@ -86,6 +90,7 @@ pub(super) fn with_bytes(mut object: Value, name: &str, bytes: &[u8]) -> Value {
     object
 }
 
+/// Executes the call `name`, which is the path after `/api/`. An empty body counts as an object without fields.
 pub(super) async fn call(session: &Session, name: &str, body: &[u8]) -> Result<Value, CliError> {
     let fields = serde_json::from_slice(if body.is_empty() { b"{}" } else { body });
     let fields = &Fields(fields.map_err(|error| CliError::Usage(format!("the body is not a JSON object: {error}")))?);
@@ -116,23 +121,28 @@ fn unknown() -> CliError {
 }
 
 async fn overview(session: &Session) -> Result<Value, CliError> {
-    let sight = session.look().await?;
-    let (genesis, machine) = (sight.genesis(), view::machine(&sight.rows));
+    let observation = session.observe().await?;
+    let genesis = observation.genesis();
+    let machine = view::machine(&observation.rows);
     let processes = session.faults.as_ref().map(|faults| {
         let process = |(name, address, state): &(_, _, _)| json!({"name": name, "address": address, "state": state});
         Value::from_iter(faults.processes.borrow().iter().map(process))
     });
-    let backfills = view::outbox(&sight.rows).into_iter().flat_map(|outbox| &outbox.backfills);
-    let backfills = backfills.map(|it| json!({"name": it.name, "keys": it.keys, "failing": it.is_failing}));
-    let events =
-        machine.map(|it| json!({"compacted": it.compacted_event.to_string(), "last": it.last_event.to_string()}));
+    let backfills = view::outbox(&observation.rows).into_iter().flat_map(|outbox| &outbox.backfills);
+    let backfills =
+        backfills.map(|backfill| json!({"name": backfill.name, "keys": backfill.keys, "failing": backfill.is_failing}));
+    let events = machine.map(
+        |machine| json!({"compacted": machine.compacted_event.to_string(), "last": machine.last_event.to_string()}),
+    );
+    let fault_model =
+        genesis.map(|genesis| if genesis.fault_model == FaultModel::Byzantine { "Byzantine" } else { "Crash" });
     Ok(json!({
-        "name": sight.name,
+        "name": observation.name,
         "service": genesis.map(|genesis| genesis.service.to_string()),
         "stateMachine": session.machine().await.ok().map(|kind| format!("{kind:?}")),
-        "faultModel": genesis.map(|it| if it.fault_model == FaultModel::Byzantine { "Byzantine" } else { "Crash" }),
-        "replicas": status::values(&sight.rows),
-        "why": sight.diagnosis,
+        "faultModel": fault_model,
+        "replicas": status::values(&observation.rows),
+        "why": observation.diagnosis,
         "machine": machine.map(status_value),
         "events": events,
         "backfills": Value::from_iter(backfills),
@@ -155,41 +165,49 @@ async fn traffic(session: &Session) -> Result<Value, CliError> {
     Ok(json!({ "replicas": replies.join_all().await }))
 }
 
+/// Asks `lockstep dev` to kill, start, freeze or resume a replica's process, and waits until it has.
 async fn fault(session: &Session, fields: &Fields) -> Result<Value, CliError> {
     let faults = session.faults.as_ref().ok_or_else(|| CliError::Usage("only `lockstep dev` has faults".to_owned()))?;
     let fault = serde_json::from_value(fields.text("action")?.into()).map_err(|_| Fields::invalid("action"))?;
     let address = fields.text("address")?;
-    let index = faults.processes.borrow().iter().position(|process| process.1 == address);
+    let index = faults.processes.borrow().iter().position(|(_, process_address, _)| process_address == address);
+    let index = index.ok_or_else(|| Fields::invalid("address"))?;
+
     let (done, confirmed) = oneshot::channel();
-    let _ = faults.requests.send((index.ok_or_else(|| Fields::invalid("address"))?, fault, done)).await;
-    confirmed.await.map(|()| json!({})).map_err(|_| CliError::failed("`lockstep dev` is stopping"))
+    // A failed send drops `done`, which makes the wait below fail.
+    let _ = faults.requests.send((index, fault, done)).await;
+    confirmed.await.map_err(|_| CliError::failed("`lockstep dev` is stopping"))?;
+    Ok(json!({}))
 }
 
 /// Returns a page of the events after `after` and up to `until`, which the overview has shown to exist.
 async fn events(session: &Session, fields: &Fields) -> Result<Value, CliError> {
-    let (after, until, client) = (fields.number("after")?, fields.number("until")?, session.wasm_client().await?);
+    let after = fields.number("after")?;
+    let until = fields.number("until")?;
+    let client = session.wasm_client().await?;
     let until = until.min(after.saturating_add(PAGE_ITEMS.into()));
     let read = async {
         let mut watch = client.machine().watch(WatchOptions::default().after(after)).await?;
-        let (mut events, mut last) = (Vec::new(), after);
+        let mut events = Vec::new();
+        let mut last = after;
         while last < until {
             let event = watch.next().await?;
             last = event.sequence;
-            events.push(with_bytes(
-                json!({"sequence": last.to_string(), "topic": event.topic}),
-                "payload",
-                &event.payload,
-            ));
+            let without_payload = json!({"sequence": last.to_string(), "topic": event.topic});
+            events.push(with_bytes(without_payload, "payload", &event.payload));
         }
         Ok::<_, lockstep_client::WatchError>(json!({ "events": events }))
     };
-    let read = tokio::time::timeout(session.last().await?.admin.service.timeout, read).await;
-    read.map_err(|_| CliError::failed("no replica has returned the events in time"))?.map_err(CliError::failed)
+    let timeout = session.last().await?.admin.service.timeout;
+    match tokio::time::timeout(timeout, read).await {
+        Ok(page) => page.map_err(CliError::failed),
+        Err(_) => Err(CliError::failed("no replica has returned the events in time")),
+    }
 }
 
 async fn timers(session: &Session, action: &str, fields: &Fields) -> Result<Value, CliError> {
-    let (state, selection) =
-        (session.state().await?, if fields.flag("failing") { Selection::Failing } else { Selection::All });
+    let state = session.state().await?;
+    let selection = if fields.flag("failing") { Selection::Failing } else { Selection::All };
     let count = match action {
         "" => {
             let page = state.timers(fields.range()?, selection).await?;
@@ -205,16 +223,20 @@ async fn timers(session: &Session, action: &str, fields: &Fields) -> Result<Valu
 
 async fn outbox(session: &Session, action: &str, fields: &Fields) -> Result<Value, CliError> {
     if action.is_empty() {
-        return Ok(outbox::show::status(&session.wasm_client().await?.machine().outbox()).await?.1);
+        let (_text, value) = outbox::show::status(&session.wasm_client().await?.machine().outbox()).await?;
+        return Ok(value);
     }
     let outbox = session.outbox().await?;
     if action == "pause" {
-        return Ok(outbox.set_paused(fields.flag("paused")).await.map(|()| json!({}))?);
+        outbox.set_paused(fields.flag("paused")).await?;
+        return Ok(json!({}));
     }
     let destination = fields.text("destination")?;
     let count = match action {
         "list" => {
-            return Ok(outbox::show::list(&outbox, destination, fields.number("after")?, PAGE_ITEMS.into()).await?.1);
+            let after = fields.number("after")?;
+            let (_text, value) = outbox::show::list(&outbox, destination, after, PAGE_ITEMS.into()).await?;
+            return Ok(value);
         }
         "retry" => outbox.retry(destination, vec![fields.number("id")?]).await?,
         "cancel" => outbox.cancel(destination, fields.number("id")?).await?.into(),
@@ -226,14 +248,16 @@ async fn outbox(session: &Session, action: &str, fields: &Fields) -> Result<Valu
 
 /// Sends a call or a query. A failure of the machine is a result like a reply.
 async fn request(session: &Session, is_call: bool, fields: &Fields) -> Result<Value, CliError> {
-    let (machine, body, began) = (session.wasm_client().await?.machine(), fields.bytes("body")?, Instant::now());
-    let (result, is_replayed) = match fields.text("idempotencyKey") {
-        _ if !is_call => (machine.query(body).await, false),
-        Ok(key) => {
-            let marked = machine.call_with_key_marked(key, body).await;
-            (marked.result, marked.is_replayed)
-        }
-        Err(_) => (machine.call(body).await, false),
+    let machine = session.wasm_client().await?.machine();
+    let body = fields.bytes("body")?;
+    let began = Instant::now();
+    let (result, is_replayed) = if !is_call {
+        (machine.query(body).await, false)
+    } else if let Ok(key) = fields.text("idempotencyKey") {
+        let marked = machine.call_with_key_marked(key, body).await;
+        (marked.result, marked.is_replayed)
+    } else {
+        (machine.call(body).await, false)
     };
     let mut object = json!({"ms": began.elapsed().as_secs_f64() * 1000.0, "replayed": is_replayed});
     match result {

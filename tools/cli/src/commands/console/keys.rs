@@ -30,10 +30,10 @@ async fn read(session: &Session, range: Range, value_bytes: u32) -> Result<(Vec<
             (page.entries.into_iter().map(|entry| (entry.key, entry.found.value)).collect(), page.next.is_some())
         }
         MachineKind::Etcd => {
-            let sight = session.last().await?;
-            let mut options = sight.admin.service.client_options();
+            let observation = session.last().await?;
+            let mut options = observation.admin.service.client_options();
             // The reader moves to the next endpoint only after a timeout.
-            let ready = sight.rows.iter().filter(|row| row.status().is_some_and(|status| status.is_ready()));
+            let ready = observation.rows.iter().filter(|row| row.status().is_some_and(|status| status.is_ready()));
             options = ClientOptions { endpoints: ready.map(|row| row.address.clone()).collect(), ..options };
             let token = session.token().await.ok();
             lockstep_backup::etcd::read_page(&options, token.as_deref(), scan.start, scan.end, scan.limit)
@@ -42,7 +42,8 @@ async fn read(session: &Session, range: Range, value_bytes: u32) -> Result<(Vec<
         }
     };
     let entry = |(key, value): (Bytes, Bytes)| {
-        Entry::new(key, value.slice(..value.len().min(value_bytes as usize)), value.len() as u32)
+        let shown_bytes = value.len().min(value_bytes as usize);
+        Entry::new(key, value.slice(..shown_bytes), value.len() as u32)
     };
     Ok((found.into_iter().map(entry).collect(), has_more))
 }
@@ -53,45 +54,61 @@ pub(super) async fn list(session: &Session, fields: &Fields) -> Result<Value, Cl
 }
 
 pub(super) async fn search(session: &Session, fields: &Fields) -> Result<Value, CliError> {
-    let (index, search, cursor) = (fields.text("index")?, fields.text("search")?, fields.text("cursor").ok());
+    let index = fields.text("index")?;
+    let search = fields.text("search")?;
+    let cursor = fields.text("cursor").ok();
     let page = indexes::read(&session.state().await?, index, search, cursor, PREVIEW_BYTES).await?;
     Ok(json!({"entries": Value::from_iter(page.entries.iter().map(preview)), "cursor": page.cursor}))
 }
 
 fn preview(Entry { key, value, size, .. }: &Entry) -> Value {
-    // Text that was cut inside a character is still text.
-    let is_cut = |error: &std::str::Utf8Error| error.error_len().is_none() && value.len() < *size as usize;
-    let end = str::from_utf8(value).err().filter(is_cut).map_or(value.len(), |error| error.valid_up_to());
-    with_bytes(with_bytes(json!({ "size": size }), "key", key), "value", &value[..end])
+    let is_truncated = value.len() < *size as usize;
+    let end = match str::from_utf8(value) {
+        // Text that was cut inside a character is still text. The error has no length if the input ends too early.
+        Err(error) if is_truncated && error.error_len().is_none() => error.valid_up_to(),
+        _ => value.len(),
+    };
+    let object = with_bytes(json!({ "size": size }), "key", key);
+    with_bytes(object, "value", &value[..end])
 }
 
 pub(super) async fn get(session: &Session, fields: &Fields) -> Result<Value, CliError> {
     let key = fields.bytes("key")?;
+    // A key sorts first among those that have it as their prefix.
     let (entries, _) = read(session, Range::new(key.clone(), 1), u32::MAX).await?;
-    let found = entries.into_iter().find(|entry| entry.key == key);
-    Ok(found.map_or(json!({ "size": null }), |entry| with_bytes(json!({ "size": entry.size }), "value", &entry.value)))
+    match entries.into_iter().find(|entry| entry.key == key) {
+        Some(entry) => Ok(with_bytes(json!({ "size": entry.size }), "value", &entry.value)),
+        None => Ok(json!({ "size": null })),
+    }
 }
 
 /// Sets `key` to `value` or deletes it, if it has the value `expected` or both are absent.
 pub(super) async fn write(session: &Session, fields: &Fields) -> Result<Value, CliError> {
-    let (key, value, expected) =
-        (fields.bytes("key")?, fields.optional_bytes("value")?, fields.optional_bytes("expected")?);
-    let has_held = match session.machine().await? {
+    let key = fields.bytes("key")?;
+    let value = fields.optional_bytes("value")?;
+    let expected = fields.optional_bytes("expected")?;
+    let is_written = match session.machine().await? {
         MachineKind::Wasm => {
             let written = session.state().await?.write(key, value, Guard::expecting(expected.as_deref())).await;
             written.map_err(explain)? != Written::Refused
         }
         MachineKind::KeyValue | MachineKind::KeyValueWithFaults => {
-            let compare =
-                Compare { key: key.clone(), expected: expected.map_or(Expected::Version(0), Expected::Value) };
-            let change =
-                value.map_or(KvOperation::Delete { key: key.clone() }, |value| KvOperation::Put { key, value });
+            let expected = match expected {
+                Some(value) => Expected::Value(value),
+                // A key that does not exist has version 0.
+                None => Expected::Version(0),
+            };
+            let compare = Compare { key: key.clone(), expected };
+            let change = match value {
+                Some(value) => KvOperation::Put { key, value },
+                None => KvOperation::Delete { key },
+            };
             let transaction = Transaction { compares: vec![compare], then: vec![change], otherwise: Vec::new() };
             session.client().await?.kv().transaction(transaction).await?.held
         }
         MachineKind::Etcd => return Err(CliError::Usage("change the keys of this service with etcdctl".to_owned())),
     };
-    if has_held {
+    if is_written {
         Ok(json!({}))
     } else {
         Err(CliError::Unmet("nothing was changed, because the key has changed meanwhile".to_owned()))

@@ -22,7 +22,7 @@ mod site;
 use clap::Args;
 
 pub use self::server::Console;
-pub use self::site::{Fault, FaultRequest, Faults, LocalSite, ProcessState, Sight, Site};
+pub use self::site::{Fault, FaultRequest, Faults, LocalSite, Observation, ProcessState, Site};
 use crate::connect::options::AdminOptions;
 use crate::output::print_raw;
 use crate::signals::Signals;
@@ -52,7 +52,8 @@ pub async fn run(args: ConsoleArgs) -> Result<(), CliError> {
 #[must_use]
 pub fn serve(port: u16, site: Box<dyn Site>) -> Execution {
     Box::pin(async move {
-        let (console, mut signals) = (Console::bind(port).await?, Signals::new()?);
+        let console = Console::bind(port).await?;
+        let mut signals = Signals::new()?;
         print_raw(format!("{}\n", console.url()).as_bytes())?;
         eprintln!("Open this address in a browser. Whoever has it acts with your credentials. Ctrl-C stops it.");
         tokio::select! {

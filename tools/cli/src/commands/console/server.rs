@@ -60,8 +60,9 @@ impl Console {
     pub async fn bind(port: u16) -> Result<Self, CliError> {
         let failed = |error| CliError::Failed(format!("the console cannot listen on 127.0.0.1:{port}: {error}"));
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
-        let gate =
-            Gate { address: listener.local_addr().map_err(failed)?, token: hex::encode(rand::random::<[u8; 16]>()) };
+        let address = listener.local_addr().map_err(failed)?;
+        let token = hex::encode(rand::random::<[u8; 16]>());
+        let gate = Gate { address, token };
         Ok(Console { listener, gate })
     }
 
@@ -75,7 +76,10 @@ impl Console {
         let shared = Arc::new((self.gate, Session::new(site, faults)));
         let served = SmallServer::new(CONNECTIONS_MAX).serve(self.listener, move |request, seat| {
             let shared = Arc::clone(&shared);
-            async move { Ok(respond(&shared.0, &shared.1, request, &seat).await) }
+            async move {
+                let (gate, session) = &*shared;
+                Ok(respond(gate, session, request, &seat).await)
+            }
         });
         served.await
     }
@@ -84,18 +88,32 @@ impl Console {
 impl Gate {
     /// Returns the part of the path after the token, or the reason to refuse the request.
     fn admit<'a>(&self, headers: &HeaderMap, path: &'a str) -> Result<&'a str, &'static str> {
-        let only = |name| {
+        // A repeated header counts as having no value.
+        let single_value = |name| {
             let mut values = headers.get_all(name).into_iter();
-            values.next().filter(|_| values.next().is_none()).and_then(|value| value.to_str().ok())
+            let first = values.next()?;
+            if values.next().is_some() {
+                return None;
+            }
+            first.to_str().ok()
         };
-        let (host, port) = (only(header::HOST).unwrap_or_default(), self.address.port());
-        let name = host.strip_suffix(&format!(":{port}")).or(Some(host).filter(|_| port == 80));
-        if !name.is_some_and(|name| name == "127.0.0.1" || name.eq_ignore_ascii_case("localhost")) {
+
+        let host = single_value(header::HOST).unwrap_or_default();
+        let port = self.address.port();
+        let host_name = match host.strip_suffix(&format!(":{port}")) {
+            Some(name) => Some(name),
+            // A browser omits the default port.
+            None if port == 80 => Some(host),
+            None => None,
+        };
+        let is_loopback = host_name.is_some_and(|name| name == "127.0.0.1" || name.eq_ignore_ascii_case("localhost"));
+        if !is_loopback {
             return Err("The console answers only under the address that it has printed.");
         }
-        if headers.contains_key(header::ORIGIN) && only(header::ORIGIN) != Some(&format!("http://{host}")) {
+        if headers.contains_key(header::ORIGIN) && single_value(header::ORIGIN) != Some(&format!("http://{host}")) {
             return Err("The console refuses requests from other pages.");
         }
+
         let path = path.strip_prefix('/').unwrap_or(path);
         let (token, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
         // The time that a comparison of digests takes says nothing about the token.
@@ -130,7 +148,9 @@ async fn respond(gate: &Gate, session: &Session, request: Request<Incoming>, sea
         // The page's links are relative to the directory of the token.
         (&Method::GET, ..) if path.is_empty() => {
             let mut redirection = text(StatusCode::TEMPORARY_REDIRECT, "");
-            redirection.headers_mut().extend(format!("/{}/", gate.token).parse().map(|it| (header::LOCATION, it)));
+            if let Ok(location) = format!("/{}/", gate.token).parse() {
+                redirection.headers_mut().insert(header::LOCATION, location);
+            }
             redirection
         }
         (_, None, None) => text(StatusCode::NOT_FOUND, "The console has no such page."),
@@ -164,13 +184,13 @@ mod tests {
     use tokio::net::TcpStream;
     use tokio::time::timeout;
 
-    use super::super::Sight;
+    use super::super::Observation;
     use super::*;
 
     struct Nowhere;
 
     impl Site for Nowhere {
-        fn look(&self) -> Pin<Box<dyn Future<Output = Result<Sight, CliError>> + Send + '_>> {
+        fn observe(&self) -> Pin<Box<dyn Future<Output = Result<Observation, CliError>> + Send + '_>> {
             Box::pin(std::future::pending())
         }
     }

@@ -9,7 +9,7 @@ use lockstep_client::state::State;
 use lockstep_client::{AdminClient, Client};
 use lockstep_machine::MachineKind;
 
-use super::{Faults, Sight, Site};
+use super::{Faults, Observation, Site};
 use crate::CliError;
 use crate::connect::credentials;
 use crate::view::agreement;
@@ -20,14 +20,15 @@ const FRESH: Duration = Duration::from_millis(250);
 pub(super) struct Session {
     site: Box<dyn Site>,
     pub faults: Option<Faults>,
-    /// Held during a look, with the time at which the last one began.
-    looking: tokio::sync::Mutex<Option<Instant>>,
-    known: Mutex<Known>,
+    /// Held while the statuses are fetched, with the time at which the last fetch began.
+    observing: tokio::sync::Mutex<Option<Instant>>,
+    cache: Mutex<Cache>,
 }
 
+/// What the session keeps between requests.
 #[derive(Default)]
-struct Known {
-    sight: Option<Arc<Sight>>,
+struct Cache {
+    observation: Option<Arc<Observation>>,
     /// The kind of machine, which stays known while no replica answers.
     machine: Option<MachineKind>,
     client: Option<Client>,
@@ -36,58 +37,74 @@ struct Known {
 
 impl Session {
     pub fn new(site: Box<dyn Site>, faults: Option<Faults>) -> Self {
-        Session { site, faults, looking: tokio::sync::Mutex::default(), known: Mutex::default() }
+        Session { site, faults, observing: tokio::sync::Mutex::default(), cache: Mutex::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the present statuses.
-    pub async fn look(&self) -> Result<Arc<Sight>, CliError> {
-        let (asked, mut began) = (Instant::now(), self.looking.lock().await);
-        if let Some(sight) = self.known().sight.clone().filter(|_| began.is_some_and(|began| began + FRESH > asked)) {
-            return Ok(sight);
+    pub async fn observe(&self) -> Result<Arc<Observation>, CliError> {
+        // A request that has waited for the lock can often use the statuses that the holder has fetched.
+        let asked = Instant::now();
+        let mut last_began = self.observing.lock().await;
+        let is_fresh = last_began.is_some_and(|began| began + FRESH > asked);
+        if is_fresh && let Some(observation) = self.cache().observation.clone() {
+            return Ok(observation);
         }
-        let (now, sight) = (Instant::now(), Arc::new(self.site.look().await?));
-        *began = Some(now);
-        let mut known = self.known();
-        let way = |sight: &Sight| {
-            let service = &sight.admin.service;
+
+        let began = Instant::now();
+        let observation = Arc::new(self.site.observe().await?);
+        *last_began = Some(began);
+
+        // A client stays with the service that it has met first, but `lockstep dev` may since run a new one.
+        let mut cache = self.cache();
+        let previous = cache.observation.as_deref();
+        let previous_id = previous.and_then(Observation::genesis).map(|genesis| genesis.service);
+        let is_other_service = observation.genesis().is_some_and(|genesis| Some(genesis.service) != previous_id);
+        let connection_settings = |observation: &Observation| {
+            let service = &observation.admin.service;
             (service.endpoints(), service.routes.clone(), service.credentials.is_some())
         };
-        // A client stays with the service that it has met first, but `lockstep dev` may since run a new one.
-        let ids = [known.sight.as_deref(), Some(&sight)].map(|sight| Some(sight?.genesis()?.service));
-        let is_other = matches!(ids, [Some(old), Some(new)] if old != new) || matches!(ids, [None, Some(_)]);
-        if is_other || known.sight.as_deref().map(way) != Some(way(&sight)) {
-            (known.client, known.replicas) = Default::default();
+        if is_other_service || previous.map(connection_settings) != Some(connection_settings(&observation)) {
+            cache.client = None;
+            cache.replicas.clear();
         }
-        known.machine = sight.genesis().and_then(|genesis| genesis.machine.parse().ok()).or(known.machine);
-        known.sight = Some(Arc::clone(&sight));
-        Ok(sight)
+
+        if let Some(machine) = observation.genesis().and_then(|genesis| genesis.machine.parse().ok()) {
+            cache.machine = Some(machine);
+        }
+        cache.observation = Some(Arc::clone(&observation));
+        Ok(observation)
     }
 
     /// Returns the last statuses, without waiting for a frozen replica.
-    pub async fn last(&self) -> Result<Arc<Sight>, CliError> {
-        let last = self.known().sight.clone();
-        if let Some(sight) = last { Ok(sight) } else { self.look().await }
+    pub async fn last(&self) -> Result<Arc<Observation>, CliError> {
+        let last = self.cache().observation.clone();
+        if let Some(observation) = last { Ok(observation) } else { self.observe().await }
     }
 
     pub async fn machine(&self) -> Result<MachineKind, CliError> {
         self.last().await?;
-        self.known().machine.ok_or_else(|| CliError::failed("no replica has answered yet"))
+        self.cache().machine.ok_or_else(|| CliError::failed("no replica has answered yet"))
     }
 
     pub async fn client(&self) -> Result<Client, CliError> {
-        let sight = self.last().await?;
-        if agreement::is_byzantine(&sight.rows) && sight.admin.service.credentials.is_none() {
-            return Err(sight.lacks_admin.clone().map_or_else(credentials::missing, CliError::Denied));
+        let observation = self.last().await?;
+        if agreement::is_byzantine(&observation.rows) && observation.admin.service.credentials.is_none() {
+            return Err(match &observation.lacks_admin {
+                Some(reason) => CliError::Denied(reason.clone()),
+                None => credentials::missing(),
+            });
         }
-        let mut known = self.known();
-        if let Some(client) = &known.client {
+        let mut cache = self.cache();
+        if let Some(client) = &cache.client {
             return Ok(client.clone());
         }
-        Ok(known.client.insert(sight.admin.service.client()?).clone())
+        let client = observation.admin.service.client()?;
+        cache.client = Some(client.clone());
+        Ok(client)
     }
 
     /// Returns the client of a user's machine. A built-in machine would take its requests for its own.
@@ -99,8 +116,11 @@ impl Session {
     }
 
     pub async fn token(&self) -> Result<String, CliError> {
-        let sight = self.last().await?;
-        sight.lacks_admin.clone().map_or_else(|| sight.admin.bearer(), |reason| Err(CliError::Denied(reason)))
+        let observation = self.last().await?;
+        match &observation.lacks_admin {
+            Some(reason) => Err(CliError::Denied(reason.clone())),
+            None => observation.admin.bearer(),
+        }
     }
 
     pub async fn state(&self) -> Result<State, CliError> {
@@ -113,12 +133,12 @@ impl Session {
 
     /// Returns a lasting connection to each replica.
     pub async fn replicas(&self) -> Result<Vec<AdminClient>, CliError> {
-        let sight = self.last().await?;
-        let replicas = &mut self.known().replicas;
-        replicas.retain(|address, _| sight.rows.iter().any(|row| row.address == *address));
-        for row in sight.rows.iter().filter(|row| row.status().is_some()) {
-            if let (false, Ok(client)) =
-                (replicas.contains_key(&row.address), sight.admin.service.admin(&row.address, None))
+        let observation = self.last().await?;
+        let replicas = &mut self.cache().replicas;
+        replicas.retain(|address, _| observation.rows.iter().any(|row| row.address == *address));
+        for row in observation.rows.iter().filter(|row| row.status().is_some()) {
+            if let Ok(client) = observation.admin.service.admin(&row.address, None)
+                && !replicas.contains_key(&row.address)
             {
                 replicas.insert(row.address.clone(), client);
             }

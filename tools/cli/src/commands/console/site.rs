@@ -17,7 +17,7 @@ use crate::view::{self, Row, agreement};
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A service at one moment.
-pub struct Sight {
+pub struct Observation {
     /// The name of the service, if it is known.
     pub name: Option<String>,
     /// The means to reach it.
@@ -30,16 +30,17 @@ pub struct Sight {
     pub diagnosis: Diagnosis,
 }
 
-impl Sight {
+impl Observation {
     pub(super) fn genesis(&self) -> Option<&Genesis> {
-        agreement::genesis(&self.rows).or(self.admin.service.credentials.as_ref().map(|it| it.genesis()))
+        let from_credentials = self.admin.service.credentials.as_ref().map(|credentials| credentials.genesis());
+        agreement::genesis(&self.rows).or(from_credentials)
     }
 }
 
 /// The place where a service runs.
 pub trait Site: Send + Sync + 'static {
     /// Finds the replicas and diagnoses them. A service that is down is not an error.
-    fn look(&self) -> Pin<Box<dyn Future<Output = Result<Sight, CliError>> + Send + '_>>;
+    fn observe(&self) -> Pin<Box<dyn Future<Output = Result<Observation, CliError>> + Send + '_>>;
 }
 
 /// A service at given endpoints.
@@ -60,18 +61,18 @@ impl LocalSite {
 }
 
 impl Site for LocalSite {
-    fn look(&self) -> Pin<Box<dyn Future<Output = Result<Sight, CliError>> + Send + '_>> {
+    fn observe(&self) -> Pin<Box<dyn Future<Output = Result<Observation, CliError>> + Send + '_>> {
         Box::pin(async {
             let mut admin = self.admin.lock().await;
             let rows = fetch_statuses(&ServiceOptions { timeout: STATUS_TIMEOUT, ..admin.service.clone() }).await?;
             view::check_any_service_id(&rows, admin.service.service_id)?;
+
             // Only a running replica tells which files of `lockstep dev` are its own, and it may have started by now.
-            let own = admin.service.credentials.as_ref().map(|it| it.genesis().service);
-            let services = || rows.iter().filter_map(|row| row.status()?.service);
-            if admin.service.credentials_dir().is_none()
-                && services().count() > 0
-                && services().all(|it| Some(it) != own)
-            {
+            // Credentials that the user has not named are dropped if they belong to another service.
+            let own_service = admin.service.credentials.as_ref().map(|credentials| credentials.genesis().service);
+            let running: Vec<_> = rows.iter().filter_map(|row| row.status()?.service).collect();
+            let is_other_service = !running.is_empty() && running.iter().all(|service| Some(*service) != own_service);
+            if is_other_service && admin.service.credentials_dir().is_none() {
                 admin.service.credentials = None;
             }
             if agreement::is_byzantine(&rows) && admin.service.credentials.is_none() {
@@ -79,8 +80,9 @@ impl Site for LocalSite {
             } else if admin.token.is_unset() && !admin.token.is_unused {
                 admin.token.admin_token_file = credentials::token_file_of(&rows);
             }
+
             let diagnosis = why::diagnose(&rows);
-            Ok(Sight { name: self.name.clone(), admin: admin.clone(), lacks_admin: None, rows, diagnosis })
+            Ok(Observation { name: self.name.clone(), admin: admin.clone(), lacks_admin: None, rows, diagnosis })
         })
     }
 }

@@ -42,6 +42,7 @@ async fn fetch_tail(api: &Api<Pod>, pod: &str, container: &str, previous: bool) 
         if text.len() < READ_BYTES_MAX || lines == 1 {
             return Ok(Log { text, truncated: received >= lines });
         }
+        // The limit held `received` lines from an earlier part of the log. Ask for fewer, as later ones may be longer.
         lines = (received.min(lines) * 7 / 8).max(1);
     }
 }

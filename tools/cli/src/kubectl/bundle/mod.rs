@@ -54,6 +54,7 @@ pub async fn of_cluster(
     if let Ok(version) = access.client.apiserver_version().await {
         archive.add("kubernetes-version.txt", &version.git_version)?;
     }
+
     let redactor = archive.redactor().clone();
     let redactor = &redactor;
     archive.add("resource.yaml", &yaml(redactor, &state.resource)?)?;
@@ -61,24 +62,17 @@ pub async fn of_cluster(
     let labels = format!("app.kubernetes.io/name=lockstep,app.kubernetes.io/instance={name}");
     let namespace = access.namespace.as_str();
     let client = || access.client.clone();
-    archive.add_or_note_missing(
-        "statefulsets.yaml",
-        all(redactor, Api::<StatefulSet>::namespaced(client(), namespace), &labels).await,
-    )?;
-    archive
-        .add_or_note_missing("pods.yaml", all(redactor, Api::<Pod>::namespaced(client(), namespace), &labels).await)?;
-    archive.add_or_note_missing(
-        "persistentvolumeclaims.yaml",
-        all(redactor, Api::<PersistentVolumeClaim>::namespaced(client(), namespace), &labels).await,
-    )?;
-    archive.add_or_note_missing(
-        "services.yaml",
-        all(redactor, Api::<Service>::namespaced(client(), namespace), &labels).await,
-    )?;
-    archive.add_or_note_missing(
-        "poddisruptionbudgets.yaml",
-        all(redactor, Api::<PodDisruptionBudget>::namespaced(client(), namespace), &labels).await,
-    )?;
+    let sets = list_as_yaml(redactor, Api::<StatefulSet>::namespaced(client(), namespace), &labels).await;
+    archive.add_or_note_missing("statefulsets.yaml", sets)?;
+    let pods = list_as_yaml(redactor, Api::<Pod>::namespaced(client(), namespace), &labels).await;
+    archive.add_or_note_missing("pods.yaml", pods)?;
+    let claims = list_as_yaml(redactor, Api::<PersistentVolumeClaim>::namespaced(client(), namespace), &labels).await;
+    archive.add_or_note_missing("persistentvolumeclaims.yaml", claims)?;
+    let services = list_as_yaml(redactor, Api::<Service>::namespaced(client(), namespace), &labels).await;
+    archive.add_or_note_missing("services.yaml", services)?;
+    let budgets = list_as_yaml(redactor, Api::<PodDisruptionBudget>::namespaced(client(), namespace), &labels).await;
+    archive.add_or_note_missing("poddisruptionbudgets.yaml", budgets)?;
+
     for pod in state.pods.iter().flatten() {
         add_logs(&mut archive, access, ("replicas", REPLICA), namespace, pod).await?;
         add_metrics(&mut archive, access, &pod.name_any()).await?;
@@ -88,7 +82,7 @@ pub async fn of_cluster(
 }
 
 /// Lists the objects that match `labels` and returns them as redacted YAML.
-async fn all<K>(redactor: &Redactor, api: Api<K>, labels: &str) -> Result<String, String>
+async fn list_as_yaml<K>(redactor: &Redactor, api: Api<K>, labels: &str) -> Result<String, String>
 where
     K: Clone + DeserializeOwned + Debug + Serialize,
 {
@@ -107,7 +101,8 @@ fn events(events: &[Event]) -> String {
     let mut events: Vec<&Event> = events.iter().collect();
     events.sort_by_key(|event| event_time(event));
     let line = |event: &&Event| {
-        let (kind, name) = (event.involved_object.kind.as_deref(), event.involved_object.name.as_deref());
+        let kind = event.involved_object.kind.as_deref();
+        let name = event.involved_object.name.as_deref();
         format!(
             "{}  {}  {}/{}  {}\n",
             event_time(event).map(|time| time.to_string()).unwrap_or_default(),
@@ -122,6 +117,7 @@ fn events(events: &[Event]) -> String {
     head + &events[older..].iter().map(line).collect::<String>()
 }
 
+/// Adds the log of a pod's container under `directory`, and that of its previous instance if it has restarted.
 async fn add_logs(
     archive: &mut Archive,
     access: &Access,
@@ -151,7 +147,7 @@ async fn add_metrics(archive: &mut Archive, access: &Access, pod: &str) -> Resul
 
 async fn add_operator(archive: &mut Archive, access: &Access) -> Result<(), CliError> {
     let api: Api<Deployment> = Api::all(access.client.clone());
-    let deployments = all(archive.redactor(), api, OPERATOR_LABELS).await;
+    let deployments = list_as_yaml(archive.redactor(), api, OPERATOR_LABELS).await;
     archive.add_or_note_missing("operator/deployments.yaml", deployments)?;
     let pods: Api<Pod> = Api::all(access.client.clone());
     match pods.list(&ListParams::default().labels(OPERATOR_LABELS)).await {

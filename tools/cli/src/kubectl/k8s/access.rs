@@ -49,9 +49,12 @@ pub struct ClusterOptions {
 
 /// Parses a timeout as kubectl does: a bare number counts seconds, and zero means never.
 fn request_timeout(text: &str) -> Result<Duration, String> {
-    let timeout =
-        text.parse::<u32>().map_or_else(|_| duration(text), |seconds| Ok(Duration::from_secs(seconds.into())))?;
-    Ok(if timeout.is_zero() { Duration::from_secs(u32::MAX.into()) } else { timeout })
+    let timeout = match text.parse::<u32>() {
+        Ok(seconds) => Duration::from_secs(seconds.into()),
+        Err(_) => duration(text)?,
+    };
+    let never = Duration::from_secs(u32::MAX.into());
+    Ok(if timeout.is_zero() { never } else { timeout })
 }
 
 impl ClusterOptions {
@@ -71,6 +74,8 @@ impl ClusterOptions {
         })?;
         let namespace = self.namespace.clone().unwrap_or_else(|| config.default_namespace.clone());
         let timeout = self.request_timeout.unwrap_or(REQUEST_TIMEOUT);
+
+        // The provider is taken out of the configuration first, so that kube does not refresh the tokens itself.
         let oidc = user.and_then(|user| Oidc::take(&mut config, user, timeout));
         let mut client = transport::client(&config, proxy, timeout).map_err(|error| {
             CliError::failed(format!("failed to create a client from the kubeconfig: {}", causes(&error)))
@@ -122,6 +127,7 @@ impl Access {
                 return Ok(found);
             }
         }
+        // If the named service does not exist, the list lets the error name those that do.
         choose(self.services(false).await?, name, &self.namespace, &self.tools)
     }
 
@@ -149,26 +155,26 @@ impl Access {
     /// # Errors
     /// Fails if the Secret is forbidden, missing or invalid.
     pub async fn credentials(&self, service: &str) -> Result<Credentials, CliError> {
-        let (namespace, name) = (&self.namespace, admin_key_secret(service));
+        let namespace = &self.namespace;
+        let name = admin_key_secret(service);
         let found =
             Api::<Secret>::namespaced(self.client.clone(), namespace).get_opt(&name).await.map_err(|error| {
                 let cause = refused("get secrets", namespace, &error);
                 CliError::failed(format!("{cause}; to sign with your own key, pass --credentials"))
             })?;
         let data = found.and_then(|secret| secret.data).unwrap_or_default();
-        let (genesis, key) = data.get(GENESIS_ENTRY).zip(data.get(ADMIN_KEY_ENTRY)).ok_or_else(|| {
-            CliError::failed(format!(
+        let (Some(genesis), Some(key)) = (data.get(GENESIS_ENTRY), data.get(ADMIN_KEY_ENTRY)) else {
+            return Err(CliError::failed(format!(
                 "no admin credentials in Secret {name} in namespace {namespace}; the operator writes them when it \
                  bootstraps the service"
-            ))
-        })?;
-        let add_epochs = |credentials: Credentials| match data.get(Credentials::EPOCHS_FILE) {
-            Some(json) => Epochs::from_json(credentials.genesis(), &json.0).map(|it| credentials.with_epochs(it)),
-            None => Ok(credentials),
+            )));
         };
-        Credentials::from_files(&genesis.0, &key.0)
-            .and_then(add_epochs)
-            .map_err(|error| CliError::failed(format!("Secret {name} in namespace {namespace} is invalid: {error}")))
+
+        let invalid = |error| CliError::failed(format!("Secret {name} in namespace {namespace} is invalid: {error}"));
+        let credentials = Credentials::from_files(&genesis.0, &key.0).map_err(invalid)?;
+        let Some(epochs_json) = data.get(Credentials::EPOCHS_FILE) else { return Ok(credentials) };
+        let epochs = Epochs::from_json(credentials.genesis(), &epochs_json.0).map_err(invalid)?;
+        Ok(credentials.with_epochs(epochs))
     }
 }
 

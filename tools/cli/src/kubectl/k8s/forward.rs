@@ -87,7 +87,7 @@ pub struct Forwards {
     /// The routes from those addresses to the listeners. They are exclusive, so cluster names are never resolved
     /// locally.
     pub routes: Routes,
-    broken: LastErrors,
+    last_errors: LastErrors,
     // Dropping the set aborts the listeners.
     _listeners: JoinSet<()>,
 }
@@ -99,27 +99,28 @@ impl Forwards {
     /// Fails if a local port cannot be bound.
     pub async fn open(access: &Access, service: &str, names: &[String]) -> Result<Self, CliError> {
         let pods: Api<Pod> = Api::namespaced(access.client.clone(), &access.namespace);
-        let (mut routes, mut listeners) = (Vec::new(), JoinSet::new());
-        let broken = LastErrors::default();
+        let mut routes = Vec::new();
+        let mut listeners = JoinSet::new();
+        let last_errors = LastErrors::default();
         for pod in names {
-            let (local_address, serving) = listen(pods.clone(), pod.clone(), broken.clone()).await?;
+            let (local_address, serving) = listen(pods.clone(), pod.clone(), last_errors.clone()).await?;
             listeners.spawn(serving);
             routes.push((advertised(service, &access.namespace, pod), local_address));
         }
         let endpoints = routes.iter().map(|(address, _)| address.clone()).collect();
-        Ok(Forwards { endpoints, routes: Routes::new(routes).exclusive(), broken, _listeners: listeners })
+        Ok(Forwards { endpoints, routes: Routes::new(routes).exclusive(), last_errors, _listeners: listeners })
     }
 
     /// Returns each pod whose last connection failed, with the reason.
     pub fn broken(&self) -> Vec<(String, String)> {
-        let broken = self.broken.lock().expect("the lock is not poisoned");
-        broken.iter().map(|(pod, broken)| (pod.clone(), broken.message())).collect()
+        let last_errors = self.last_errors.lock().expect("the lock is not poisoned");
+        last_errors.iter().map(|(pod, error)| (pod.clone(), error.message())).collect()
     }
 
     /// Returns the error message if forwarding failed for lack of permission.
     pub fn refusal(&self) -> Option<String> {
-        let broken = self.broken.lock().expect("the lock is not poisoned");
-        broken.values().find(|broken| **broken == ForwardError::Forbidden).map(ForwardError::message)
+        let last_errors = self.last_errors.lock().expect("the lock is not poisoned");
+        last_errors.values().find(|error| **error == ForwardError::Forbidden).map(ForwardError::message)
     }
 
     /// Replaces the errors of unreachable replicas with the underlying forwarding errors.
@@ -135,10 +136,11 @@ impl Forwards {
     }
 }
 
+/// Binds a local port for a pod. Returns its address, and the future that forwards its connections.
 async fn listen(
     pods: Api<Pod>,
     pod: String,
-    broken: LastErrors,
+    last_errors: LastErrors,
 ) -> Result<(SocketAddr, impl Future<Output = ()> + Send), CliError> {
     let failed = |error: std::io::Error| CliError::failed(format!("failed to listen on 127.0.0.1: {error}"));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(failed)?;
@@ -146,16 +148,19 @@ async fn listen(
     let serving = async move {
         let mut connections = JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
-            let (pods, pod, broken) = (pods.clone(), pod.clone(), broken.clone());
+            let pods = pods.clone();
+            let pod = pod.clone();
+            let last_errors = last_errors.clone();
             connections.spawn(async move {
                 let result = forward_connection(stream, &pods, &pod).await;
                 debug!(pod, ?result, "forwarded connection closed");
-                let mut broken = broken.lock().expect("the lock is not poisoned");
+                let mut last_errors = last_errors.lock().expect("the lock is not poisoned");
                 match result {
-                    Ok(()) => broken.remove(&pod),
-                    Err(reason) => broken.insert(pod, reason),
+                    Ok(()) => last_errors.remove(&pod),
+                    Err(reason) => last_errors.insert(pod, reason),
                 };
             });
+            // The set keeps finished tasks until they are joined.
             while connections.try_join_next().is_some() {}
         }
     };
@@ -168,11 +173,11 @@ async fn forward_connection(mut local: TcpStream, pods: &Api<Pod>, pod: &str) ->
     let _ = local.set_nodelay(true);
     let mut forwarder = pods.portforward(pod, &[CLIENT_PORT]).await?;
     let mut remote = forwarder.take_stream(CLIENT_PORT).expect("the port was requested above");
-    let broken = forwarder.take_error(CLIENT_PORT).expect("the port was requested above");
+    let remote_error = forwarder.take_error(CLIENT_PORT).expect("the port was requested above");
     let result = tokio::select! {
         // Either side may close at any time. The client reconnects.
         _ = copy_bidirectional(&mut local, &mut remote) => Ok(()),
-        Some(reason) = broken => Err(ForwardError::Other(shorten(reason.trim()))),
+        Some(reason) = remote_error => Err(ForwardError::Other(shorten(reason.trim()))),
     };
     forwarder.abort();
     result

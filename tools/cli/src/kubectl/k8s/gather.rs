@@ -85,24 +85,36 @@ impl ClusterState {
 
     /// Returns an object's newest event that `matches`. The UID, if known, excludes earlier objects of the same name.
     pub fn newest_event(&self, kind: &str, object: &ObjectMeta, matches: impl Fn(&Event) -> bool) -> Option<&Event> {
-        let about = |event: &&Event| {
-            let about = &event.involved_object;
-            let is_earlier = about.uid.is_some() && object.uid.is_some() && about.uid != object.uid;
-            about.kind.as_deref() == Some(kind) && about.name == object.name && !is_earlier && matches(event)
+        let is_about_object = |event: &Event| {
+            let involved = &event.involved_object;
+            let is_earlier_object = involved.uid.is_some() && object.uid.is_some() && involved.uid != object.uid;
+            involved.kind.as_deref() == Some(kind) && involved.name == object.name && !is_earlier_object
         };
-        self.events.iter().filter(about).max_by_key(|event| event_time(event))
+        self.events
+            .iter()
+            .filter(|event| is_about_object(event) && matches(event))
+            .max_by_key(|event| event_time(event))
     }
 
     /// Returns the event that says why a pending claim gets no volume.
     pub fn provisioning_problem(&self, claim: &PersistentVolumeClaim) -> Option<&Event> {
-        claim.status.as_ref()?.phase.as_ref().filter(|phase| *phase == "Pending")?;
-        // A missing provisioner and a missing default class cause only events of type Normal.
+        let kind = "PersistentVolumeClaim";
+        if claim.status.as_ref()?.phase.as_deref() != Some("Pending") {
+            return None;
+        }
+        if let Some(warning) = self.newest_event(kind, &claim.metadata, is_warning) {
+            return Some(warning);
+        }
+
+        // A missing provisioner and a missing default class cause only events of type Normal. They count only
+        // once provisioning is overdue.
         let created = claim.metadata.creation_timestamp.as_ref();
-        let is_overdue = created.is_none_or(|at| self.now.as_second() - at.0.as_second() > PROVISIONING_SECONDS);
-        let waits =
-            |it: &Event| is_overdue && matches!(it.reason.as_deref(), Some("ExternalProvisioning" | "FailedBinding"));
-        let (kind, claim) = ("PersistentVolumeClaim", &claim.metadata);
-        self.newest_event(kind, claim, is_warning).or_else(|| self.newest_event(kind, claim, waits))
+        let is_recent = created.is_some_and(|time| self.now.as_second() - time.0.as_second() <= PROVISIONING_SECONDS);
+        if is_recent {
+            return None;
+        }
+        let is_wait = |event: &Event| matches!(event.reason.as_deref(), Some("ExternalProvisioning" | "FailedBinding"));
+        self.newest_event(kind, &claim.metadata, is_wait)
     }
 }
 
@@ -124,7 +136,8 @@ pub fn event_time(event: &Event) -> Option<Timestamp> {
     let series = event.series.as_ref().and_then(|series| series.last_observed_time.as_ref()).map(|time| time.0);
     let last = event.last_timestamp.as_ref().map(|time| time.0);
     let first = event.event_time.as_ref().map(|time| time.0);
-    [series, last, first, event.metadata.creation_timestamp.as_ref().map(|time| time.0)].into_iter().flatten().max()
+    let created = event.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    [series, last, first, created].into_iter().flatten().max()
 }
 
 /// Formats an event's message and reason on one line.
@@ -178,16 +191,17 @@ where
 /// Waits up to [`OPERATOR_TIMEOUT`] for the operator to observe the latest generation, then returns the resource.
 async fn wait_for_operator(access: &Access, mut service: ReplicatedService) -> Result<ReplicatedService, CliError> {
     let deadline = Instant::now() + OPERATOR_TIMEOUT;
-    let behind = |service: &ReplicatedService| {
+    let is_behind = |service: &ReplicatedService| {
         service.status.as_ref().and_then(|status| status.observed_generation) != service.metadata.generation
     };
-    while behind(&service) && Instant::now() < deadline {
+    while is_behind(&service) && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
         service = access.service(Some(&service.name_any())).await?;
     }
     Ok(service)
 }
 
+/// Lists objects. If that fails, it adds a message about `what` to `unread` and returns `None`.
 async fn list<K>(api: Api<K>, params: &ListParams, what: &str, unread: &mut Vec<String>) -> Option<Vec<K>>
 where
     K: Clone + DeserializeOwned + Debug,

@@ -33,8 +33,14 @@ pub struct User {
 
 /// Loads a context from `file`, or else from the files in `$KUBECONFIG`, or else from `~/.kube/config`.
 pub async fn load(file: Option<&Path>, context: Option<&str>) -> Result<Selected, BoxError> {
-    let (mut merged, mut users) = (Kubeconfig::default(), Vec::new());
-    for file in file.map_or_else(default_files, |file| vec![file.to_owned()]) {
+    let files = match file {
+        Some(file) => vec![file.to_owned()],
+        None => default_files(),
+    };
+    let mut merged = Kubeconfig::default();
+    // The merged configuration does not say which file a user is from, but refreshed tokens must be saved there.
+    let mut users = Vec::new();
+    for file in files {
         let kubeconfig = read(&file)?;
         users.extend(kubeconfig.auth_infos.iter().map(|user| User { name: user.name.clone(), file: file.clone() }));
         merged = merged.merge(kubeconfig)?;
@@ -43,9 +49,13 @@ pub async fn load(file: Option<&Path>, context: Option<&str>) -> Result<Selected
     let context = merged.contexts.iter().find(|context| Some(&context.name) == name.as_ref());
     let context = context.and_then(|named| named.context.clone()).unwrap_or_default();
 
-    // Without a proxy-url, kube fails on any HTTPS_PROXY that it cannot parse, even if the server is exempt.
+    // Without a proxy-url, kube fails on any HTTPS_PROXY that it cannot parse, even if the server is exempt. It gets a
+    // placeholder, which is taken out of its result again.
     let cluster = merged.clusters.iter_mut().find(|cluster| cluster.name == context.cluster);
-    let proxy_url = cluster.and_then(|named| named.cluster.as_mut()?.proxy_url.replace("unused".to_owned()));
+    let mut proxy_url = None;
+    if let Some(cluster) = cluster.and_then(|named| named.cluster.as_mut()) {
+        proxy_url = cluster.proxy_url.replace("unused".to_owned());
+    }
     let options = KubeConfigOptions { context: name, ..KubeConfigOptions::default() };
     let mut config = Config::from_custom_kubeconfig(merged, &options).await?;
     config.proxy_url = None;
@@ -89,7 +99,9 @@ impl User {
     /// Reads the current settings of the user's `auth-provider` from the file.
     pub fn provider_settings(&self) -> Option<Settings> {
         let users = Kubeconfig::read_from(&self.file).ok()?.auth_infos;
-        Some(users.into_iter().find(|user| user.name == self.name)?.auth_info?.auth_provider?.config)
+        let user = users.into_iter().find(|user| user.name == self.name)?;
+        let provider = user.auth_info?.auth_provider?;
+        Some(provider.config)
     }
 
     /// Changes settings of the user's `auth-provider` in the file. Like kubectl, this drops the file's comments.
@@ -101,14 +113,19 @@ impl User {
         if permissions.readonly() {
             return Err("the file is read-only".into());
         }
+
+        let text = fs::read_to_string(&file)?;
+        let without_byte_order_mark = text.trim_start_matches('\u{feff}');
         // The parser's error would quote the file, which holds secrets.
-        let mut document: Value = serde_saphyr::from_str(fs::read_to_string(&file)?.trim_start_matches('\u{feff}'))
-            .map_err(|_| "the file is not a single YAML document")?;
+        let mut document: Value =
+            serde_saphyr::from_str(without_byte_order_mark).map_err(|_| "the file is not a single YAML document")?;
         let users = document.get_mut("users").and_then(Value::as_array_mut);
         let user = users.into_iter().flatten().find(|user| user["name"] == self.name);
         let settings = user.and_then(|user| user.pointer_mut("/user/auth-provider/config")?.as_object_mut());
-        let changes = changes.iter().map(|(name, value)| (name.clone(), Value::from(value.as_str())));
-        settings.ok_or("the user is no longer in the file")?.extend(changes);
+        let settings = settings.ok_or("the user is no longer in the file")?;
+        for (name, value) in changes {
+            settings.insert(name.clone(), Value::from(value.as_str()));
+        }
 
         let mut replacement = NamedTempFile::new_in(file.parent().ok_or("the file has no directory")?)?;
         replacement.write_all(serde_saphyr::to_string(&document)?.as_bytes())?;

@@ -66,9 +66,11 @@ impl Oidc {
         // The lock makes concurrent requests share one refresh.
         let oidc = Arc::new(Mutex::new(self));
         let send = move |mut request: Request<Body>| {
-            let (client, oidc) = (client.clone(), oidc.clone());
+            let client = client.clone();
+            let oidc = oidc.clone();
             async move {
-                let mut bearer = HeaderValue::try_from(format!("Bearer {}", oidc.lock().await.id_token().await?))?;
+                let id_token = oidc.lock().await.id_token().await?;
+                let mut bearer = HeaderValue::try_from(format!("Bearer {id_token}"))?;
                 bearer.set_sensitive(true);
                 request.headers_mut().insert(AUTHORIZATION, bearer);
                 Ok::<_, BoxError>(client.send(request).await?)
@@ -77,6 +79,7 @@ impl Oidc {
         Client::new(service_fn(send), namespace)
     }
 
+    /// Returns the ID token, after refreshing it if it has expired.
     async fn id_token(&mut self) -> Result<String, RefreshError> {
         // kubectl may have used up the refresh token since this process started.
         if is_expired(self.setting(ID_TOKEN))
@@ -87,7 +90,8 @@ impl Oidc {
         }
         if is_expired(self.setting(ID_TOKEN)) {
             let tokens = self.refresh().await.map_err(|error| {
-                let (user, cause) = (&self.user.name, causes(&*error));
+                let user = &self.user.name;
+                let cause = causes(&*error);
                 RefreshError(format!("failed to refresh the OIDC token of kubeconfig user {user:?}: {cause}"))
             })?;
             self.save(tokens);
@@ -110,13 +114,16 @@ impl Oidc {
     }
 
     fn required(&self, name: &str) -> Result<&str, String> {
-        let value = Some(self.setting(name)).filter(|value| !value.is_empty());
-        value.ok_or_else(|| format!("its auth-provider has no {name}; log in again"))
+        match self.setting(name) {
+            "" => Err(format!("its auth-provider has no {name}; log in again")),
+            value => Ok(value),
+        }
     }
 
     /// Returns the new ID token, and the new refresh token if the issuer rotates it.
     async fn refresh(&self) -> Result<Settings, BoxError> {
-        let (refresh_token, client_id) = (self.required(REFRESH_TOKEN)?, self.required("client-id")?);
+        let refresh_token = self.required(REFRESH_TOKEN)?;
+        let client_id = self.required("client-id")?;
         let endpoint = self.token_endpoint().await?;
         let secret = self.setting("client-secret");
         let post = || Request::post(&endpoint).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
@@ -136,18 +143,24 @@ impl Oidc {
             let reason = response["error"].as_str().map(|reason| format!(" ({})", reason.escape_debug()));
             return Err(format!("the issuer returned {status}{}; log in again", reason.unwrap_or_default()).into());
         }
+
         let token = |field: &str| response[field].as_str().filter(|token| !token.is_empty()).map(str::to_owned);
         let id_token = token("id_token").ok_or("the issuer returned no id_token; log in with the scope openid")?;
-        let rotated = token("refresh_token").map(|token| (REFRESH_TOKEN.to_owned(), token));
-        Ok([(ID_TOKEN.to_owned(), id_token)].into_iter().chain(rotated).collect())
+        let mut tokens = Settings::from([(ID_TOKEN.to_owned(), id_token)]);
+        if let Some(rotated) = token("refresh_token") {
+            tokens.insert(REFRESH_TOKEN.to_owned(), rotated);
+        }
+        Ok(tokens)
     }
 
     async fn token_endpoint(&self) -> Result<String, BoxError> {
         let issuer = self.required("idp-issuer-url")?.trim_end_matches('/');
         let url = format!("{issuer}/.well-known/openid-configuration");
         let (status, metadata) = self.call(Request::get(&url).body(String::new())?).await?;
-        let endpoint = metadata["token_endpoint"].as_str().filter(|_| status.is_success());
-        Ok(endpoint.ok_or_else(|| format!("{url} returned {status} and no token_endpoint"))?.to_owned())
+        match metadata["token_endpoint"].as_str() {
+            Some(endpoint) if status.is_success() => Ok(endpoint.to_owned()),
+            _ => Err(format!("{url} returned {status} and no token_endpoint").into()),
+        }
     }
 
     /// Sends a request to the issuer. A response that is not JSON is returned as `null`.
@@ -157,6 +170,7 @@ impl Oidc {
         let (Some(scheme), Some(authority), Some(path)) = (url.scheme(), url.authority(), url.path_and_query()) else {
             return Err(format!("{url} is not an absolute URL").into());
         };
+        // The client is built for the issuer's origin, and puts that in front of the request's path.
         head.uri = Uri::from(path.clone());
         let mut config = Config::new(format!("{scheme}://{authority}").parse()?);
         config.root_cert = self.authorities()?;
@@ -187,7 +201,9 @@ fn escape(text: &str) -> String {
 /// Returns whether a token is missing or about to expire. The API server judges a token without a readable expiry.
 fn is_expired(token: &str) -> bool {
     let expiry = || {
-        let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+        // A JSON Web Token has the form HEADER.CLAIMS.SIGNATURE.
+        let encoded_claims = token.split('.').nth(1)?;
+        let claims = BASE64_URL_SAFE_NO_PAD.decode(encoded_claims).ok()?;
         serde_json::from_slice::<Value>(&claims).ok()?["exp"].as_f64()
     };
     let now = Timestamp::now().as_second() as f64;

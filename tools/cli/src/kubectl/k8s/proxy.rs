@@ -63,17 +63,25 @@ impl Proxy {
     }
 }
 
+/// Like [`Proxy::from_environment`], with `environment` to look up the variables.
 fn select(target: &Uri, environment: impl Fn(&str) -> Option<String>) -> Result<Option<Proxy>, String> {
+    // Returns the spelling that is set, of which upper case wins, and its value.
     let variable = |name: &str| {
-        let mut spellings = [name.to_owned(), name.to_lowercase()].into_iter();
-        spellings.find_map(|name| environment(&name).filter(|value| !value.is_empty()).map(|value| (name, value)))
+        for spelling in [name.to_owned(), name.to_lowercase()] {
+            if let Some(value) = environment(&spelling)
+                && !value.is_empty()
+            {
+                return Some((spelling, value));
+            }
+        }
+        None
     };
     let secure = target.scheme_str() == Some("https");
     let Some((name, proxy)) = variable(if secure { "HTTPS_PROXY" } else { "HTTP_PROXY" }) else { return Ok(None) };
     let host = target.host().unwrap_or_default().trim_matches(['[', ']']).to_lowercase();
     let port = target.port_u16().unwrap_or(if secure { 443 } else { 80 });
     let is_local = host == "localhost" || ip(&host).is_some_and(|ip| ip.is_loopback());
-    let exceptions = variable("NO_PROXY").unwrap_or_default().1.to_lowercase();
+    let exceptions = variable("NO_PROXY").map(|(_, value)| value.to_lowercase()).unwrap_or_default();
     if is_local || exceptions.split(',').any(|entry| matches(entry.trim(), &host, port)) {
         return Ok(None);
     }
@@ -97,13 +105,18 @@ fn matches(entry: &str, host: &str, port: u16) -> bool {
         Some((name, port)) if !name.contains(':') || name.ends_with(']') => (name.trim_matches(['[', ']']), port),
         _ => (entry, ""),
     };
-    if name.is_empty() || !(entry_port.is_empty() || entry_port == port.to_string()) {
+    let covers_port = entry_port.is_empty() || entry_port == port.to_string();
+    if name.is_empty() || !covers_port {
         return false;
     }
-    match (ip(host), name.strip_prefix("*.").or_else(|| name.strip_prefix('.'))) {
-        (Some(address), _) => ip(name) == Some(address),
-        (None, Some(domain)) => host.ends_with(&format!(".{domain}")),
-        (None, None) => host == name || host.ends_with(&format!(".{name}")),
+
+    if let Some(address) = ip(host) {
+        return ip(name) == Some(address);
+    }
+    // `*.example.com` and `.example.com` cover only subdomains. `example.com` also covers itself.
+    match name.strip_prefix("*.").or_else(|| name.strip_prefix('.')) {
+        Some(domain) => host.ends_with(&format!(".{domain}")),
+        None => host == name || host.ends_with(&format!(".{name}")),
     }
 }
 

@@ -26,9 +26,8 @@ pub async fn certificates(
         return Ok(options.routes.tls().cloned());
     }
     let status = service.status.as_ref().and_then(|status| status.tls.as_ref());
-    let Some((status, name)) = status.and_then(|status| Some((status, status.admin_secret.as_deref()?))) else {
-        return Ok(None);
-    };
+    let Some(status) = status else { return Ok(None) };
+    let Some(name) = status.admin_secret.as_deref() else { return Ok(None) };
     let is_required = status.clients == TlsLevel::Required;
     let cause = match load(access, name, status.trust_bundle.as_ref()).await {
         Ok(certificates) => return Ok(Some(certificates)),
@@ -64,16 +63,20 @@ async fn load(access: &Access, name: &str, bundle: Option<&TrustBundle>) -> Resu
     if let Some(bundle) = bundle {
         let authorities = if bundle.kind == BundleKind::Secret {
             let found = secrets(access).get_opt(&bundle.name).await;
-            found.map_err(|error| unreadable("secrets", &bundle.name, error))?.and_then(|it| bundle.in_secret(&it))
+            let found = found.map_err(|error| unreadable("secrets", &bundle.name, error))?;
+            found.and_then(|bundle_secret| bundle.in_secret(&bundle_secret))
         } else {
             let found = Api::<ConfigMap>::namespaced(access.client.clone(), namespace).get_opt(&bundle.name).await;
             let found = found.map_err(|error| unreadable("configmaps", &bundle.name, error))?;
-            found.and_then(|it| bundle.in_config_map(&it))
+            found.and_then(|config_map| bundle.in_config_map(&config_map))
         };
         let missing = || unusable(format!("the trust bundle, {bundle} in namespace {namespace}, does not exist"));
-        secret.data.get_or_insert_default().insert(CA_FILE.to_owned(), ByteString(authorities.ok_or_else(missing)?));
+        let authorities = authorities.ok_or_else(missing)?;
+        secret.data.get_or_insert_default().insert(CA_FILE.to_owned(), ByteString(authorities));
     }
-    pem(&secret).and_then(|pem| Certificates::from_pem(pem).map_err(|error| error.to_string())).map_err(|cause| {
+
+    let certificates = pem(&secret).and_then(|pem| Certificates::from_pem(pem).map_err(|error| error.to_string()));
+    certificates.map_err(|cause| {
         let with = bundle.map(|bundle| format!(" with {bundle} as {CA_FILE}")).unwrap_or_default();
         unusable(format!("Secret {name} in namespace {namespace} is not usable{with}: {cause}"))
     })

@@ -27,14 +27,15 @@ pub fn client(config: &Config, proxy: Option<Proxy>, limit: Duration) -> Result<
     let inner = connect(config, proxy.as_ref())?;
     let route = proxy.map(|proxy| format!(" (through proxy {proxy})")).unwrap_or_default();
     let send = move |request: Request<Body>| {
-        let (inner, route) = (inner.clone(), route.clone());
+        let inner = inner.clone();
+        let route = route.clone();
         async move {
             let deadline = Instant::now() + limit;
-            let late = format!("no response within {limit:?}{route}");
+            let timeout_message = format!("no response within {limit:?}{route}");
             match timeout_at(deadline, inner.send(request)).await {
-                Ok(Ok(response)) => Ok(with_deadline(response, deadline, late)),
+                Ok(Ok(response)) => Ok(with_deadline(response, deadline, timeout_message)),
                 Ok(Err(error)) => Err(BoxError::from(format!("{}{route}", causes(&error)))),
-                Err(_) => Err(late.into()),
+                Err(_) => Err(timeout_message.into()),
             }
         }
     };
@@ -42,19 +43,22 @@ pub fn client(config: &Config, proxy: Option<Proxy>, limit: Duration) -> Result<
     Ok(Client::new(service, &config.default_namespace))
 }
 
-/// Makes the body fail with the message `late` if it has not ended by `deadline`.
+/// Makes the body fail with `timeout_message` if it has not ended by `deadline`.
 fn with_deadline(
     response: Response<Body>,
     deadline: Instant,
-    late: String,
+    timeout_message: String,
 ) -> Response<impl hyper::body::Body<Data = bytes::Bytes, Error = BoxError> + Send> {
     response.map(|body| {
-        StreamBody::new(stream::try_unfold((body, late), move |(mut body, late)| async move {
+        let frames = stream::try_unfold((body, timeout_message), move |(mut body, timeout_message)| async move {
             match timeout_at(deadline, body.frame()).await {
-                Ok(frame) => Ok(frame.transpose()?.map(|frame| (frame, (body, late)))),
-                Err(_) => Err(BoxError::from(late)),
+                Ok(Some(Ok(frame))) => Ok(Some((frame, (body, timeout_message)))),
+                Ok(Some(Err(error))) => Err(BoxError::from(error)),
+                Ok(None) => Ok(None),
+                Err(_) => Err(BoxError::from(timeout_message)),
             }
-        }))
+        });
+        StreamBody::new(frames)
     })
 }
 

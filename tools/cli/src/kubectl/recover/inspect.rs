@@ -32,25 +32,31 @@ pub async fn volumes(
     replicas: &[Pod],
     args: &RecoverArgs,
 ) -> Result<Vec<VolumeReport>, CliError> {
-    let (name, namespace) = (service.name_any(), &access.namespace);
+    let name = service.name_any();
+    let namespace = &access.namespace;
     let set = Api::<StatefulSet>::namespaced(access.client.clone(), namespace).get(&name).await;
     let set = set.map_err(|error| refused("get statefulsets", namespace, &error))?;
     let template = set.spec.unwrap_or_default().template;
-    let id = service.status.as_ref().and_then(|status| status.service_id.as_ref());
-    let reports = claims(access, service).await?.into_iter().map(async |(name, claim)| {
-        let found = match claim.as_ref().map_or(Some("the claim does not exist"), why_lost) {
+    let service_id = service.status.as_ref().and_then(|status| status.service_id.as_ref());
+
+    let reports = claims(access, service).await?.into_iter().map(async |(claim_name, claim)| {
+        let loss = match &claim {
+            Some(claim) => why_lost(claim),
+            None => Some("the claim does not exist"),
+        };
+        let found = match loss {
             Some(why) => Err(format!("lost; {why}")),
-            None => run(access, &pod(service, &template, &name, replicas, args)?, args).await?,
+            None => run(access, &pod(service, &template, &claim_name, replicas, args)?, args).await?,
         };
         Ok(match found {
-            Ok(report) if report.error.is_none() && id.is_some_and(|id| *id != report.service) => {
-                VolumeReport::unusable(name, format!("it belongs to service {}", report.service))
+            Ok(report) if report.error.is_none() && service_id.is_some_and(|id| *id != report.service) => {
+                VolumeReport::unusable(claim_name, format!("it belongs to service {}", report.service))
             }
             Ok(mut report) => {
-                report.path = name;
+                report.path = claim_name;
                 report
             }
-            Err(why) => VolumeReport::unusable(name, why),
+            Err(why) => VolumeReport::unusable(claim_name, why),
         })
     });
     try_join_all(reports).await
@@ -67,16 +73,30 @@ async fn claims(
     let listed = listed.map_err(|error| refused("list persistentvolumeclaims", &access.namespace, &error))?.items;
     let prefix = format!("data-{}-", service.name_any());
     let is_own = |name: &str| name.strip_prefix(&prefix).is_some_and(|ordinal| ordinal.parse::<u8>().is_ok());
-    let existing = listed.into_iter().map(|claim| (claim.name_any(), Some(claim))).filter(|(name, _)| is_own(name));
-    Ok((0..voters(service)).map(|ordinal| (format!("{prefix}{ordinal}"), None)).chain(existing).collect())
+
+    let mut claims = BTreeMap::new();
+    for ordinal in 0..voters(service) {
+        claims.insert(format!("{prefix}{ordinal}"), None);
+    }
+    for claim in listed {
+        let name = claim.name_any();
+        if is_own(&name) {
+            claims.insert(name, Some(claim));
+        }
+    }
+    Ok(claims)
 }
 
+/// Returns why no pod can read an existing claim, or `None` if one can.
 fn why_lost(claim: &PersistentVolumeClaim) -> Option<&'static str> {
-    match claim.status.as_ref().and_then(|status| status.phase.as_deref()) {
-        _ if claim.metadata.deletion_timestamp.is_some() => Some("the claim is being deleted, so no pod can mount it"),
-        Some("Bound") => None,
-        _ => Some("the claim has no volume"),
+    if claim.metadata.deletion_timestamp.is_some() {
+        return Some("the claim is being deleted, so no pod can mount it");
     }
+    let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
+    if phase != Some("Bound") {
+        return Some("the claim has no volume");
+    }
+    None
 }
 
 /// Builds the pod that inspects `claim`, from the `template` of the replicas.
@@ -87,17 +107,23 @@ fn pod(
     replicas: &[Pod],
     args: &RecoverArgs,
 ) -> Result<Pod, CliError> {
-    let like = template.spec.clone().unwrap_or_default();
-    let replica = like.containers.into_iter().find(|container| container.name == REPLICA).unwrap_or_default();
+    let replica_spec = template.spec.clone().unwrap_or_default();
+    let replica = replica_spec.containers.into_iter().find(|container| container.name == REPLICA).unwrap_or_default();
     // With fsGroup, the kubelet or the storage driver may change the owner of the volume's files.
-    let mut context = like.security_context.unwrap_or_default();
+    let mut context = replica_spec.security_context.unwrap_or_default();
     context.fs_group_change_policy = None;
-    context.supplemental_groups.get_or_insert_default().extend(context.fs_group.take());
+    let groups = context.supplemental_groups.get_or_insert_default();
+    if let Some(group) = context.fs_group.take() {
+        groups.push(group);
+    }
+
     // Most volumes can be attached to only one node.
-    let user = replicas.iter().find(|pod| format!("data-{}", pod.name_any()) == claim);
-    let node = user
+    let mounting_pod = replicas.iter().find(|pod| format!("data-{}", pod.name_any()) == claim);
+    let node = mounting_pod
         .filter(|pod| pod.metadata.deletion_timestamp.is_none())
         .and_then(|pod| pod.spec.as_ref()?.node_name.clone());
+    let node_selector = if node.is_none() { replica_spec.node_selector } else { None };
+
     let mut labels = service.spec.pod.as_ref().and_then(|pod| pod.labels.clone()).unwrap_or_default();
     labels.extend([
         ("app.kubernetes.io/component".into(), INSPECTION.into()),
@@ -113,15 +139,15 @@ fn pod(
             "restartPolicy": "Never",
             "activeDeadlineSeconds": DEADLINE_SECONDS,
             "terminationGracePeriodSeconds": 1,
-            "serviceAccountName": like.service_account_name,
+            "serviceAccountName": replica_spec.service_account_name,
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "securityContext": context,
-            "nodeSelector": like.node_selector.filter(|_| node.is_none()),
+            "nodeSelector": node_selector,
             "nodeName": node,
-            "tolerations": like.tolerations,
-            "priorityClassName": like.priority_class_name,
-            "imagePullSecrets": like.image_pull_secrets,
+            "tolerations": replica_spec.tolerations,
+            "priorityClassName": replica_spec.priority_class_name,
+            "imagePullSecrets": replica_spec.image_pull_secrets,
             "containers": [{
                 "name": INSPECTION,
                 "image": args.image.clone().or(replica.image),
@@ -165,22 +191,33 @@ fn outcome(pod: &Pod, is_late: bool) -> Option<Result<VolumeReport, String>> {
     let state = gather::container(pod, INSPECTION).and_then(|container| container.state.clone()).unwrap_or_default();
     if let Some(ended) = state.terminated {
         let message = ended.message.or(ended.reason).unwrap_or_default();
-        let report = serde_json::from_str::<Inspection>(&message).ok().and_then(|mut found| found.volumes.pop());
-        return Some(report.ok_or_else(|| {
-            match serde_json::from_str::<Value>(&message).unwrap_or_default()["error"].as_str() {
-                Some(error) => format!("the inspection failed: {error}"),
-                None if message.contains("unrecognized subcommand") => "the image is too old; pass --image".to_owned(),
-                None => format!("the inspection failed: {}", message.trim()),
-            }
-        }));
+        return Some(parse_termination_message(&message));
     }
+
     let status = pod.status.clone().unwrap_or_default();
     let has_failed = status.phase.as_deref() == Some("Failed");
-    (has_failed || (is_late && state.running.is_none())).then(|| {
-        let unscheduled = status.conditions.into_iter().flatten().find(|condition| condition.type_ == "PodScheduled");
-        let waiting = state.waiting.and_then(|waiting| waiting.message.or(waiting.reason));
-        let cause = status.message.or(waiting).or(unscheduled.and_then(|condition| condition.message));
-        Err(format!("no pod could read it: {}", cause.as_deref().unwrap_or("its node does not respond")))
+    let has_timed_out = is_late && state.running.is_none();
+    if !has_failed && !has_timed_out {
+        return None;
+    }
+    let unscheduled = status.conditions.into_iter().flatten().find(|condition| condition.type_ == "PodScheduled");
+    let waiting = state.waiting.and_then(|waiting| waiting.message.or(waiting.reason));
+    let cause = status.message.or(waiting).or(unscheduled.and_then(|condition| condition.message));
+    Some(Err(format!("no pod could read it: {}", cause.as_deref().unwrap_or("its node does not respond"))))
+}
+
+/// Reads the message of an inspection that has ended. It holds a report, an error in JSON, or the end of the log.
+fn parse_termination_message(message: &str) -> Result<VolumeReport, String> {
+    if let Ok(mut inspection) = serde_json::from_str::<Inspection>(message)
+        && let Some(report) = inspection.volumes.pop()
+    {
+        return Ok(report);
+    }
+    let json: Value = serde_json::from_str(message).unwrap_or_default();
+    Err(match json["error"].as_str() {
+        Some(error) => format!("the inspection failed: {error}"),
+        None if message.contains("unrecognized subcommand") => "the image is too old; pass --image".to_owned(),
+        None => format!("the inspection failed: {}", message.trim()),
     })
 }
 

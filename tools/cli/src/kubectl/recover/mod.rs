@@ -111,16 +111,18 @@ async fn recover(access: &Access, old: &ReplicatedService, args: &RecoverArgs) -
     if args.inspect {
         return Ok(());
     }
-    successor.notes.iter().try_for_each(|note| print(note))?;
+    for note in &successor.notes {
+        print(note)?;
+    }
     if !args.yes {
-        confirm(&format!("\nRecover this state as service {name} in namespace {}?", access.namespace), "the recovery")
-            .await?;
+        let question = format!("\nRecover this state as service {name} in namespace {}?", access.namespace);
+        confirm(&question, "the recovery").await?;
     }
 
     // The quorum may have returned while the user was reading.
     pods_without_quorum(access, old).await?;
     let resource = successor.restoring(&volumes[plan.chosen])?;
-    allow(access, &volumes[plan.chosen].path, &name).await?;
+    allow_reading(access, &volumes[plan.chosen].path, &name).await?;
     let created = api.create(&PostParams::default(), &resource).await;
     let created = created.map_err(|error| refused("create replicatedservices", &access.namespace, &error))?;
     if created.spec.restore.is_none() {
@@ -128,17 +130,18 @@ async fn recover(access: &Access, old: &ReplicatedService, args: &RecoverArgs) -
             "the installed CRD has no spec.restore, so service {name} is empty; delete it, and upgrade both charts"
         )));
     }
+
     print(&format!("\ncreated service {name}"))?;
     follow(access, &name).await?;
     if !old.spec.destinations().is_empty() {
         let resume = format!("{} outbox resume -n {} -s {name}", access.tools.lockstep, access.namespace);
         print(&format!("delivery is paused; review the messages with `outbox list`, then run:\n  {resume}"))?;
     }
-    print(&retirement(access, &old.name_any(), &name))
+    print(&retirement_advice(access, &old.name_any(), &name))
 }
 
 /// Lets the service with this name read a claim.
-async fn allow(access: &Access, claim: &str, service: &str) -> Result<(), CliError> {
+async fn allow_reading(access: &Access, claim: &str, service: &str) -> Result<(), CliError> {
     let api = Api::<PersistentVolumeClaim>::namespaced(access.client.clone(), &access.namespace);
     let patch = Patch::Merge(json!({"metadata": {"labels": {consent_label(service): "true"}}}));
     let patched = api.patch(claim, &PatchParams::default(), &patch).await;
@@ -155,7 +158,9 @@ async fn check_epochs(
     match access.credentials(&service.name_any()).await {
         Ok(credentials) => {
             let epochs = credentials.epochs();
-            volumes.iter_mut().for_each(|it| recover::check_report(it, credentials.genesis(), epochs.history()));
+            for volume in volumes {
+                recover::check_report(volume, credentials.genesis(), epochs.history());
+            }
             Ok(())
         }
         // The Secret may have been lost with the volumes.
@@ -169,7 +174,8 @@ async fn check_epochs(
 /// Returns the service's pods, unless a quorum of them is ready. The resource's status is not asked, because the
 /// operator may be down.
 async fn pods_without_quorum(access: &Access, service: &ReplicatedService) -> Result<Vec<Pod>, CliError> {
-    let (api, name) = (Api::<Pod>::namespaced(access.client.clone(), &access.namespace), service.name_any());
+    let api = Api::<Pod>::namespaced(access.client.clone(), &access.namespace);
+    let name = service.name_any();
     let listed = api.list(&ListParams::default().labels(&gather::selector(&name))).await;
     let mut pods = listed.map_err(|error| refused("list pods", &access.namespace, &error))?.items;
     pods.retain(|pod| gather::is_replica(&name, pod));
@@ -181,7 +187,8 @@ async fn pods_without_quorum(access: &Access, service: &ReplicatedService) -> Re
         FaultModel::Byzantine => lockstep_types::FaultModel::Byzantine,
         _ => lockstep_types::FaultModel::Crash,
     };
-    let (ready, voters) = (pods.iter().filter(is_ready).count(), voters(service).max(1));
+    let ready = pods.iter().filter(is_ready).count();
+    let voters = voters(service).max(1);
     if ready >= model.quorum(voters) {
         return Err(CliError::failed(format!(
             "service {name} has a quorum: {ready} of {voters} replicas are ready, so the operator can replace lost \
@@ -203,10 +210,10 @@ async fn follow(access: &Access, name: &str) -> Result<(), CliError> {
     let mut shown = String::new();
     loop {
         let status = access.service(Some(name)).await?.status.unwrap_or_default();
-        if let Some(failed) =
-            status.restore.as_ref().filter(|it| matches!(it.phase, RestorePhase::Failed | RestorePhase::Refused))
+        if let Some(restore) = &status.restore
+            && matches!(restore.phase, RestorePhase::Failed | RestorePhase::Refused)
         {
-            return Err(CliError::failed(one_line(failed.message.as_deref().unwrap_or_default())));
+            return Err(CliError::failed(one_line(restore.message.as_deref().unwrap_or_default())));
         }
         let Some(ready) = status.condition("Ready") else {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -230,8 +237,10 @@ async fn follow(access: &Access, name: &str) -> Result<(), CliError> {
     }
 }
 
-fn retirement(access: &Access, old: &str, new: &str) -> String {
-    let (kubectl, namespace) = (&access.tools.kubectl, &access.namespace);
+/// Tells the user where the new service is, and how to stop and delete the old one.
+fn retirement_advice(access: &Access, old: &str, new: &str) -> String {
+    let kubectl = &access.tools.kubectl;
+    let namespace = &access.namespace;
     format!(
         "service {new} is ready at {new}.{namespace}.svc:7400\n\n\
          Stop the old service now, so that it cannot regain a quorum:\n  \

@@ -29,11 +29,14 @@ impl Successor {
     pub fn of(old: &ReplicatedService, args: &RecoverArgs) -> Result<Self, CliError> {
         let default_name = || format!("{:.*}{SUFFIX}", NAME_MAX - SUFFIX.len(), old.name_any());
         let name = args.name.clone().unwrap_or_else(default_name);
-        let (mut spec, mut notes) = (old.spec.clone(), Vec::new());
+        let mut spec = old.spec.clone();
+        let mut notes = Vec::new();
         // A stopped service has no replicas in its spec.
         let replicas = if spec.replicas > 0 { spec.replicas } else { i32::try_from(voters(old)).unwrap_or(0) };
         spec.replicas = args.replicas.map_or(replicas, i32::from);
-        (spec.service_id, spec.restore, spec.image) = (None, None, args.image.clone().or(spec.image));
+        spec.service_id = None;
+        spec.restore = None;
+        spec.image = args.image.clone().or(spec.image);
         if let Some(port) = spec.service.as_mut().and_then(|service| service.node_port.take()) {
             notes.push(format!("The old service keeps node port {port}; the new one gets another."));
         }
@@ -56,10 +59,12 @@ impl Successor {
         }
         let oci = spec.state_machine.wasm.as_ref().and_then(|wasm| wasm.oci.as_ref());
         let has_secrets = spec.destinations().iter().any(|destination| destination.secrets().next().is_some());
-        if spec.backup.is_some() || has_secrets || oci.is_some_and(|oci| oci.pull_secret.is_some()) {
+        let has_pull_secret = oci.is_some_and(|oci| oci.pull_secret.is_some());
+        if spec.backup.is_some() || has_secrets || has_pull_secret {
             let label = resource::consent_label(&name);
             notes.push(format!("Give the Secrets and the claim that the spec names the label {label}=true."));
         }
+
         let resource = ReplicatedService::new(&name, spec);
         let invalid =
             |why: &str| CliError::Usage(format!("the new service is invalid: {why}; see --name and --replicas"));

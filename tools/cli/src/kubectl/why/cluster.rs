@@ -14,15 +14,23 @@ use crate::kubectl::k8s::gather::{ClusterState, OPERATOR, OPERATOR_LABELS, event
 
 /// Returns the findings that follow from the Kubernetes objects alone.
 pub fn findings(state: &ClusterState, context: &Context, redundancy: &Redundancy) -> Vec<Finding> {
-    let mut found: Vec<Finding> = operator(state, context).into_iter().collect();
+    let mut found = Vec::new();
+    if let Some(finding) = operator(state, context) {
+        found.push(finding);
+    }
     found.extend(claims(state, context, redundancy));
     found.extend(pods::findings(state, context));
-    found.extend(conditions::findings(state, context, found.iter().any(|finding| finding.severity < Severity::Note)));
+    let has_problem = found.iter().any(is_problem);
+    found.extend(conditions::findings(state, context, has_problem));
     for text in &state.unread {
         let next = "the diagnosis may be incomplete; try again, or request the permission (see docs/reference/cli.md)";
         found.push(Finding::new(Severity::Note, Reason::Unread, &state.resource.name_any(), text.clone(), next));
     }
     found
+}
+
+fn is_problem(finding: &Finding) -> bool {
+    finding.severity != Severity::Note
 }
 
 /// Merges the cluster's findings with the replicas'.
@@ -35,23 +43,24 @@ pub fn join(
     replicas: Vec<Finding>,
     redundancy: &Redundancy,
 ) -> Vec<Finding> {
-    let explained: BTreeSet<&str> = cluster
-        .iter()
-        .filter(|finding| finding.severity < Severity::Note)
-        .map(|finding| finding.about.as_str())
-        .collect();
+    // Drop the replicas' symptoms whose cause the cluster's findings state.
+    let explained: BTreeSet<&str> =
+        cluster.iter().filter(|finding| is_problem(finding)).map(|finding| finding.about.as_str()).collect();
     let symptoms = [Reason::ReplicaSilent, Reason::ReplicaNotReady, Reason::DiskFull];
-    let keep = |finding: &Finding| !(symptoms.contains(&finding.reason) && explained.contains(finding.about.as_str()));
-    let mut kept: Vec<Finding> = replicas.into_iter().filter(keep).collect();
+    let is_explained =
+        |finding: &Finding| symptoms.contains(&finding.reason) && explained.contains(finding.about.as_str());
+    let mut from_replicas: Vec<Finding> = replicas.into_iter().filter(|finding| !is_explained(finding)).collect();
+    // If the API server rejects pods, that explains each unreachable replica whose pod does not exist.
     if conditions::degraded(state, "PodsRejected").is_some() {
-        let exists = |name: &str| state.pods.iter().flatten().any(|pod| pod.name_any() == name);
-        kept.retain(|finding| finding.reason != Reason::ReplicaSilent || exists(&finding.about));
+        let pod_exists = |name: &str| state.pods.iter().flatten().any(|pod| pod.name_any() == name);
+        from_replicas.retain(|finding| finding.reason != Reason::ReplicaSilent || pod_exists(&finding.about));
     }
-    // An unreachable or unready replica may recover without help.
+
+    // An unreachable or unready replica may recover without help, unless its node is the cause.
     let transient = [Reason::ReplicaSilent, Reason::ReplicaNotReady];
-    let problem = |finding: &&Finding| finding.severity < Severity::Note;
-    let mut needs_intervention = kept.iter().filter(problem).any(|finding| !transient.contains(&finding.reason));
-    for unreachable in kept.iter_mut().filter(|finding| finding.reason == Reason::ReplicaSilent) {
+    let mut needs_intervention =
+        from_replicas.iter().any(|finding| is_problem(finding) && !transient.contains(&finding.reason));
+    for unreachable in from_replicas.iter_mut().filter(|finding| finding.reason == Reason::ReplicaSilent) {
         if let Some((cause, next)) = node_problem(state, &unreachable.about) {
             unreachable.message += &format!("; {cause}");
             unreachable.next = redundancy.deletion_warning(&unreachable.about).unwrap_or_else(|| next.to_owned());
@@ -63,26 +72,38 @@ pub fn join(
             unreachable.message += &format!("; its pod is on node {node}");
         }
     }
-    // The Degraded condition only repeats what the replicas report in more detail.
+
     // Unreachable replicas, and replicas without a genesis, do not show why that is so.
-    let is_cause = |finding: &&Finding| !matches!(finding.reason, Reason::NoAnswer | Reason::NoGenesis);
-    let by_replicas = kept.iter().filter(is_cause).any(|finding| finding.severity < Severity::Note);
-    let keep = |finding: &Finding| !by_replicas || finding.reason != Reason::Degraded;
-    let mark_blocked = |finding: Finding| match finding.reason {
-        Reason::Progressing if needs_intervention => Finding { next: BLOCKED_ADVICE.to_owned(), ..finding },
-        _ => finding,
-    };
-    cluster.into_iter().filter(keep).map(mark_blocked).chain(kept).collect()
+    let is_cause = |finding: &Finding| !matches!(finding.reason, Reason::NoAnswer | Reason::NoGenesis);
+    let replicas_show_cause = from_replicas.iter().any(|finding| is_problem(finding) && is_cause(finding));
+    let mut joined = Vec::new();
+    for mut finding in cluster {
+        // The Degraded condition only repeats what the replicas report in more detail.
+        if finding.reason == Reason::Degraded && replicas_show_cause {
+            continue;
+        }
+        if finding.reason == Reason::Progressing && needs_intervention {
+            BLOCKED_ADVICE.clone_into(&mut finding.next);
+        }
+        joined.push(finding);
+    }
+    joined.extend(from_replicas);
+    joined
 }
 
 /// Returns the operator's description of a pod's unavailable node, and its advice.
 ///
 /// The operator puts both in a condition message, in the form `POD (its node …; ADVICE)`.
 fn node_problem<'a>(state: &'a ClusterState, pod: &str) -> Option<(&'a str, &'a str)> {
-    let pod = format!("{pod} (");
-    let conditions = state.resource.status.iter().flat_map(|status| &status.conditions);
-    let mut notes = conditions.filter_map(|condition| condition.message.split_once(&pod)?.1.split_once(')'));
-    notes.find(|(why, _)| why.starts_with("its node "))?.0.split_once("; ")
+    let opening = format!("{pod} (");
+    for condition in &state.resource.status.as_ref()?.conditions {
+        let Some((_, after_opening)) = condition.message.split_once(&opening) else { continue };
+        let Some((in_parentheses, _)) = after_opening.split_once(')') else { continue };
+        if in_parentheses.starts_with("its node ") {
+            return in_parentheses.split_once("; ");
+        }
+    }
+    None
 }
 
 /// Completes the cluster's findings when the replicas cannot be queried. Availability then comes from the Available
@@ -111,10 +132,16 @@ pub fn without_replicas(mut cluster: Vec<Finding>, state: &ClusterState, why: &s
 /// change.
 fn operator(state: &ClusterState, context: &Context) -> Option<Finding> {
     let Context { kubectl, helm, .. } = context;
-    let (name, namespace) = (state.resource.name_any(), state.namespace());
+    let name = state.resource.name_any();
+    let namespace = state.namespace();
     let latest = state.resource.metadata.generation.unwrap_or_default();
-    let observed = state.resource.status.as_ref().and_then(|status| status.observed_generation).filter(|it| *it > 0);
-    let idle = |deployment: &&Deployment| {
+    let observed = state
+        .resource
+        .status
+        .as_ref()
+        .and_then(|status| status.observed_generation)
+        .filter(|generation| *generation > 0);
+    let has_no_available_pod = |deployment: &&Deployment| {
         deployment.status.as_ref().and_then(|status| status.available_replicas).unwrap_or_default() == 0
     };
     let progress = match observed {
@@ -124,24 +151,28 @@ fn operator(state: &ClusterState, context: &Context) -> Option<Finding> {
         None => "the resource has not been reconciled yet".to_owned(),
     };
     let absent = |message, next| Finding::new(Severity::Wrong, Reason::OperatorAbsent, "operator", message, next);
+
     // Several chart releases may each watch one namespace. Only operators that watch this namespace count.
-    let ours = state.operators.as_ref().map(|all| all.iter().partition::<Vec<_>, _>(|one| watches(one, &namespace)));
-    if let Some((operators, _)) = &ours
+    let watching_and_others: Option<(Vec<_>, Vec<_>)> =
+        state.operators.as_ref().map(|all| all.iter().partition(|deployment| watches(deployment, &namespace)));
+    if let Some((operators, _)) = &watching_and_others
         && let Some(deployment) = operators.first()
-        && operators.iter().all(idle)
+        && operators.iter().all(has_no_available_pod)
     {
-        let (operator, at) = (deployment.name_any(), deployment.namespace().unwrap_or_default());
+        let operator = deployment.name_any();
+        let its_namespace = deployment.namespace().unwrap_or_default();
         let message = format!(
-            "Deployment {operator} in namespace {at} has no available pod, so the resource is not being reconciled"
+            "Deployment {operator} in namespace {its_namespace} has no available pod, so the resource is not being \
+             reconciled"
         );
         let next = "find out why; the replicas keep serving, but nothing is repaired or updated";
-        let command = format!("{kubectl} describe pods -n {at} -l app.kubernetes.io/component=operator");
+        let command = format!("{kubectl} describe pods -n {its_namespace} -l app.kubernetes.io/component=operator");
         return Some(absent(message, next).with_command(command));
     }
     if observed == Some(latest) {
         return None;
     }
-    Some(match &ours {
+    Some(match &watching_and_others {
         Some((operators, others)) if operators.is_empty() && !others.is_empty() => {
             let message = format!("no visible operator watches namespace {namespace}; {progress}");
             let next =
@@ -167,28 +198,39 @@ fn watches(operator: &Deployment, namespace: &str) -> bool {
     let pod = operator.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
     let mut containers = pod.iter().flat_map(|pod| &pod.containers);
     let container = containers.find(|container| container.name == OPERATOR);
-    container.and_then(watched).is_none_or(|watched| watched == namespace)
+    match container.and_then(watched_namespace) {
+        Some(watched) => watched == namespace,
+        None => true,
+    }
 }
 
-fn watched(container: &Container) -> Option<&str> {
+/// Returns the namespace to which the arguments, or else the environment, limit an operator's container.
+fn watched_namespace(container: &Container) -> Option<&str> {
     let args: Vec<&str> = container.command.iter().chain(&container.args).flatten().map(String::as_str).collect();
-    let joined = args.iter().find_map(|arg| arg.strip_prefix("--namespace="));
-    let separate = args.iter().position(|arg| *arg == "--namespace").and_then(|at| args.get(at + 1).copied());
-    let mut variables = container.env.iter().flatten();
-    let variable = variables.find(|variable| variable.name == "LOCKSTEP_NAMESPACE");
-    joined.or(separate).or_else(|| variable?.value.as_deref())
+    if let Some(namespace) = args.iter().find_map(|arg| arg.strip_prefix("--namespace=")) {
+        return Some(namespace);
+    }
+    if let Some(index) = args.iter().position(|arg| *arg == "--namespace")
+        && let Some(&namespace) = args.get(index + 1)
+    {
+        return Some(namespace);
+    }
+    let variable = container.env.iter().flatten().find(|variable| variable.name == "LOCKSTEP_NAMESPACE")?;
+    variable.value.as_deref()
 }
 
+/// Returns a finding for each volume claim that is being deleted, has lost its volume, or gets none.
 fn claims(state: &ClusterState, context: &Context, redundancy: &Redundancy) -> Vec<Finding> {
     let kubectl = &context.kubectl;
     let namespace = state.namespace();
     let mut found = Vec::new();
     for claim in state.claims.iter().flatten() {
-        let (name, pod) = (claim.name_any(), &pod_of(claim));
+        let name = claim.name_any();
+        let pod = &pod_of(claim);
         let problem = |reason, message: String, next: &str| Finding::new(Severity::Wrong, reason, &name, message, next);
         let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
-        let used = state.pods.iter().flatten().any(|pod| mounts(pod, &name));
-        if claim.metadata.deletion_timestamp.is_some() && used {
+        let is_mounted = state.pods.iter().flatten().any(|pod| mounts(pod, &name));
+        if claim.metadata.deletion_timestamp.is_some() && is_mounted {
             let message =
                 format!("the volume claim is being deleted; its data will be lost as soon as pod {pod} is deleted");
             found.push(match redundancy.deletion_warning(pod) {

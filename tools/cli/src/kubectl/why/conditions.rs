@@ -18,41 +18,63 @@ pub fn degraded<'a>(state: &'a ClusterState, reason: &str) -> Option<&'a str> {
 /// Returns findings for the conditions. `has_problem` is set if a specific cause is known.
 pub fn findings(state: &ClusterState, context: &Context, has_problem: bool) -> Vec<Finding> {
     let Some(status) = &state.resource.status else { return Vec::new() };
-    let holds = |type_| status.condition(type_).filter(|condition| condition.status == "True");
-    let degraded = holds("Degraded").and_then(|it| of_degraded(state, context, &it.reason, &it.message, has_problem));
-    // A failed action has the same message in both conditions.
-    let progressing = holds("Progressing").filter(|it| it.reason != "ActionFailed").map(|progressing| {
-        let (name, next) = (state.resource.name_any(), "wait; no action is needed");
-        Finding::new(Severity::Note, Reason::Progressing, &name, progressing.message.clone(), next)
-    });
-    let is_wait = |reason: &str| ["NoBackup", "WaitingForArchive"].contains(&reason);
-    let backups = status.condition("BackedUp").filter(|it| it.status == "False" && !is_wait(&it.reason)).map(|it| {
-        let (name, next) = (state.resource.name_any(), "see docs/reference/troubleshooting.md#backups-and-restores");
-        let (kubectl, namespace) = (&context.kubectl, state.namespace());
-        let command = match it.reason.as_str() {
+    let kubectl = &context.kubectl;
+    let name = state.resource.name_any();
+    let namespace = state.namespace();
+    let if_true = |type_| status.condition(type_).filter(|condition| condition.status == "True");
+    let if_false = |type_| status.condition(type_).filter(|condition| condition.status == "False");
+    let warned = |severity, message: &str, next: &str| Finding::new(severity, Reason::Warned, &name, message, next);
+    let mut found = Vec::new();
+
+    if let Some(degraded) = if_true("Degraded")
+        && let Some(finding) = of_degraded(state, context, &degraded.reason, &degraded.message, has_problem)
+    {
+        found.push(finding);
+    }
+
+    for type_ in ["SitesConnected", "SitesAgree"] {
+        if let Some(sites) = if_false(type_) {
+            found.push(warned(Severity::Wrong, &sites.message, "see docs/reference/troubleshooting.md#sites"));
+        }
+    }
+
+    let waiting_reasons = ["NoBackup", "WaitingForArchive"];
+    if let Some(backups) = if_false("BackedUp")
+        && !waiting_reasons.contains(&backups.reason.as_str())
+    {
+        let next = "see docs/reference/troubleshooting.md#backups-and-restores";
+        let command = match backups.reason.as_str() {
             "ArchiveStale" | "ArchiverDown" => format!("{kubectl} logs -n {namespace} deployment/{name}-archiver"),
             _ => format!("{kubectl} get rsbackup -n {namespace} -o wide"),
         };
-        Finding::new(Severity::Wrong, Reason::Warned, &name, it.message.clone(), next).with_command(command)
-    });
-    let placement = ["Spread", "LeaderInPreferredZone"].into_iter().filter_map(|type_| status.condition(type_));
+        found.push(warned(Severity::Wrong, &backups.message, next).with_command(command));
+    }
+
+    if let Some(security) = if_true("SecurityWarning") {
+        found.push(warned(Severity::Note, &security.message, "see docs/reference/troubleshooting.md#security"));
+    }
+
     // These are notes, because a service on a test cluster with one node is healthy.
-    let placement = placement.filter(|it| it.status == "False" && it.reason != "WaitingToMoveLeader").map(|it| {
-        let next = "see docs/reference/troubleshooting.md#nodes-and-zones";
-        Finding::new(Severity::Note, Reason::Warned, &state.resource.name_any(), it.message.clone(), next)
-    });
-    let security = holds("SecurityWarning").map(|it| {
-        let next = "see docs/reference/troubleshooting.md#security";
-        Finding::new(Severity::Note, Reason::Warned, &state.resource.name_any(), it.message.clone(), next)
-    });
-    let sites = ["SitesConnected", "SitesAgree"].into_iter().filter_map(|type_| status.condition(type_));
-    let sites = sites.filter(|it| it.status == "False").map(|it| {
-        let next = "see docs/reference/troubleshooting.md#sites";
-        Finding::new(Severity::Wrong, Reason::Warned, &state.resource.name_any(), it.message.clone(), next)
-    });
-    degraded.into_iter().chain(sites).chain(backups).chain(security).chain(placement).chain(progressing).collect()
+    for type_ in ["Spread", "LeaderInPreferredZone"] {
+        if let Some(placement) = if_false(type_)
+            && placement.reason != "WaitingToMoveLeader"
+        {
+            let next = "see docs/reference/troubleshooting.md#nodes-and-zones";
+            found.push(warned(Severity::Note, &placement.message, next));
+        }
+    }
+
+    // A failed action has the same message in the Degraded condition.
+    if let Some(progressing) = if_true("Progressing")
+        && progressing.reason != "ActionFailed"
+    {
+        let next = "wait; no action is needed";
+        found.push(Finding::new(Severity::Note, Reason::Progressing, &name, progressing.message.clone(), next));
+    }
+    found
 }
 
+/// Returns the finding for a Degraded condition with this reason and message, unless other findings cover it.
 fn of_degraded(
     state: &ClusterState,
     context: &Context,
@@ -60,7 +82,9 @@ fn of_degraded(
     message: &str,
     has_problem: bool,
 ) -> Option<Finding> {
-    let (kubectl, name, namespace) = (&context.kubectl, state.resource.name_any(), state.namespace());
+    let kubectl = &context.kubectl;
+    let name = state.resource.name_any();
+    let namespace = state.namespace();
     let on_resource = |verb: &str| format!("{kubectl} {verb} replicatedservice {name} -n {namespace}");
     let (reason, next, command) = match reason {
         "InvalidSpec" | "GenesisUnreadable" => (
@@ -99,13 +123,20 @@ fn of_degraded(
 
 /// Returns the finding for a service that was stopped on purpose.
 pub fn stopped(state: &ClusterState, context: &Context) -> Finding {
-    let (name, namespace) = (state.resource.name_any(), state.namespace());
+    let name = state.resource.name_any();
+    let namespace = state.namespace();
     let members = state.resource.status.iter().flat_map(|status| &status.members);
-    // An interrupted membership change can leave an even number of voters.
-    let replicas = match members.filter(|member| !member.standby).count() {
-        voters if state.resource.spec.fault_model == FaultModel::Byzantine => (voters.clamp(4, 10) - 1) / 3 * 3 + 1,
-        0 => 3,
-        voters => (voters | 1).min(7),
+    let voters = members.filter(|member| !member.standby).count();
+    // An interrupted membership change can leave a number of voters that spec.replicas does not allow.
+    let replicas = if state.resource.spec.fault_model == FaultModel::Byzantine {
+        // Round down to 3f+1.
+        let tolerated = (voters.clamp(4, 10) - 1) / 3;
+        3 * tolerated + 1
+    } else if voters == 0 {
+        3
+    } else {
+        // Round up to an odd number.
+        (voters | 1).min(7)
     };
     let message = "the service is stopped, because spec.replicas is 0; its volumes are kept";
     Finding::new(Severity::Down, Reason::Stopped, &name, message, "start it when it is needed").with_command(format!(
@@ -117,7 +148,7 @@ pub fn stopped(state: &ClusterState, context: &Context) -> Finding {
 /// Withdraws the advice to wait for the operator if another finding shows that waiting does not help.
 pub fn withdraw_waits(mut findings: Vec<Finding>) -> Vec<Finding> {
     // These either end without help, or are the waits themselves.
-    let passing = [
+    let transient = [
         Reason::NoGenesis,
         Reason::NoCode,
         Reason::NoAnswer,
@@ -125,14 +156,16 @@ pub fn withdraw_waits(mut findings: Vec<Finding>) -> Vec<Finding> {
         Reason::ReplicaNotReady,
         Reason::ExecutionStalled,
     ];
-    if findings.iter().all(|finding| finding.severity == Severity::Note || passing.contains(&finding.reason)) {
+    let is_blocking = |finding: &Finding| finding.severity != Severity::Note && !transient.contains(&finding.reason);
+    if !findings.iter().any(is_blocking) {
         return findings;
     }
     for finding in &mut findings {
         match finding.reason {
             Reason::Progressing => BLOCKED_ADVICE.clone_into(&mut finding.next),
             Reason::NoGenesis | Reason::NoCode => {
-                (finding.next, finding.command) = ("fix the problems below first".to_owned(), None);
+                finding.next = "fix the problems below first".to_owned();
+                finding.command = None;
             }
             _ => {}
         }

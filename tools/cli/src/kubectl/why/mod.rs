@@ -15,16 +15,23 @@ use crate::view::Row;
 
 /// Diagnoses a service on Kubernetes. `rows` holds the replicas' statuses, or the reason why they could not be queried.
 pub fn of_cluster(state: &ClusterState, rows: Result<&[Row], &str>, context: &Context) -> Diagnosis {
-    let lost: Option<Vec<String>> =
+    let pods_losing_data: Option<Vec<String>> =
         state.claims.as_ref().map(|claims| claims.iter().filter(|claim| is_losing_data(claim)).map(pod_of).collect());
-    let redundancy = Redundancy::of(rows.ok(), lost.as_deref(), context);
+    let redundancy = Redundancy::of(rows.ok(), pods_losing_data.as_deref(), context);
     let from_cluster = cluster::findings(state, context, &redundancy);
-    let findings = match rows {
-        _ if state.is_stopped() => from_cluster.into_iter().chain([conditions::stopped(state, context)]).collect(),
-        Ok(rows) => cluster::join(state, from_cluster, replica_findings(rows, context, &redundancy), &redundancy),
-        Err(why) => cluster::without_replicas(from_cluster, state, why),
+
+    let findings = if state.is_stopped() {
+        // A stopped service has no replicas to report on.
+        let mut findings = from_cluster;
+        findings.push(conditions::stopped(state, context));
+        findings
+    } else {
+        let combined = match rows {
+            Ok(rows) => cluster::join(state, from_cluster, replica_findings(rows, context, &redundancy), &redundancy),
+            Err(why) => cluster::without_replicas(from_cluster, state, why),
+        };
+        conditions::withdraw_waits(combined)
     };
-    let findings = if state.is_stopped() { findings } else { conditions::withdraw_waits(findings) };
     Diagnosis { is_unconfirmed: rows.is_err(), ..Diagnosis::new(&context.service, findings) }
 }
 
