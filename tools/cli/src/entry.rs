@@ -22,7 +22,8 @@ pub enum Program {
 
 impl Program {
     fn invoked() -> Option<Program> {
-        match Path::new(&std::env::args_os().next()?).file_name()?.to_str()? {
+        let executable = std::env::args_os().next()?;
+        match Path::new(&executable).file_name()?.to_str()? {
             "lockstep" => Some(Program::Lockstep),
             "lockstep-replica" => Some(Program::Replica),
             // A user may give the plugin a shorter name.

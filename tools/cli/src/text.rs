@@ -24,7 +24,8 @@ pub fn lines(bytes: &[u8]) -> String {
     escape(bytes, &['\n', '\t'])
 }
 
-/// The joiners are not among these, because emoji and several scripts need them.
+/// Returns whether a character is a control character, is invisible, or reorders text. The joiners do not count,
+/// because emoji and several scripts need them.
 fn is_hidden(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}')
@@ -35,9 +36,10 @@ fn escape(bytes: &[u8], kept: &[char]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
-            match is_hidden(character) && !kept.contains(&character) {
-                true => text.extend(character.escape_default()),
-                false => text.push(character),
+            if is_hidden(character) && !kept.contains(&character) {
+                text.extend(character.escape_default());
+            } else {
+                text.push(character);
             }
         }
         let _ = write!(text, "{}", chunk.invalid().escape_ascii());

@@ -34,13 +34,21 @@ pub fn positive(text: &str) -> Result<u64, &'static str> {
 pub fn duration(text: &str) -> Result<Duration, String> {
     // jiff also accepts prose such as "1 hour ago", which makes no sense for a timeout.
     let parse = |text: &str| {
-        SpanParser::new().parse_unsigned_duration(text).ok().filter(|_| !text.contains(char::is_whitespace))
+        if text.contains(char::is_whitespace) {
+            return None;
+        }
+        SpanParser::new().parse_unsigned_duration(text).ok()
     };
-    // jiff limits the number of digits, and counts leading zeros.
-    let zeros = text.len() - text.trim_start_matches('0').len();
-    if let Some(duration) = parse(&text[zeros.saturating_sub(1)..]).filter(|duration| *duration <= DURATION_MAX) {
+
+    // jiff limits the number of digits, and counts leading zeros. One zero stays, for `0s` and `0.5s`.
+    let leading_zeros = text.len() - text.trim_start_matches('0').len();
+    let shortened = &text[leading_zeros.saturating_sub(1)..];
+    if let Some(duration) = parse(shortened)
+        && duration <= DURATION_MAX
+    {
         return Ok(duration);
     }
+
     // jiff's errors do not separate bad values from bad syntax, so check the syntax with every number set to 1.
     let shape = Regex::new("[0-9]+").expect("a valid pattern").replace_all(text, "1");
     Err(if parse(&shape).is_some() {
@@ -59,15 +67,18 @@ pub(crate) fn service_id(text: &str) -> Result<ServiceId, String> {
 
 /// Parses the name of a destination or a backfill.
 pub fn name(text: &str) -> Result<String, &'static str> {
-    lockstep_types::outbox::is_name(text).then(|| text.to_owned()).ok_or("expected 1 to 63 letters, digits, -, _ and .")
+    if !lockstep_types::outbox::is_name(text) {
+        return Err("expected 1 to 63 letters, digits, -, _ and .");
+    }
+    Ok(text.to_owned())
 }
 
 /// Parses an RFC 3339 time.
 pub fn time(text: &str) -> Result<lockstep_types::LogTime, &'static str> {
-    let millis = text.parse::<jiff::Timestamp>().ok().and_then(|time| time.as_millisecond().try_into().ok());
-    millis
-        .map(lockstep_types::LogTime::from_millis)
-        .ok_or("expected an RFC 3339 time with its offset, such as 2026-03-01T09:30:00Z")
+    let invalid = "expected an RFC 3339 time with its offset, such as 2026-03-01T09:30:00Z";
+    let time: jiff::Timestamp = text.parse().map_err(|_| invalid)?;
+    let millis = time.as_millisecond().try_into().map_err(|_| invalid)?;
+    Ok(lockstep_types::LogTime::from_millis(millis))
 }
 
 #[cfg(test)]

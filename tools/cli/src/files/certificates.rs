@@ -61,12 +61,15 @@ pub fn write_certificate(directory: &Path, pem: &Pem) -> Result<(), CliError> {
 /// Fails if the directory holds another certificate or key.
 pub fn check_replaceable(directory: &Path, identity: Option<&Identity>) -> Result<(), CliError> {
     let is_absent = |name: &&str| directory.join(name).symlink_metadata().is_err();
+    if [CERTIFICATE_FILE, KEY_FILE].iter().all(is_absent) {
+        return Ok(());
+    }
+
     let holder = || {
         let pem = fs::read(directory.join(CERTIFICATE_FILE)).ok()?;
         CertificateInfo::from_pem(CERTIFICATE_FILE, &pem).ok()?.first()?.identity().ok()
     };
     let held = match holder() {
-        _ if [CERTIFICATE_FILE, KEY_FILE].iter().all(is_absent) => return Ok(()),
         Some(holder) if Some(&holder) == identity => return Ok(()),
         Some(holder) => format!("the certificate of {holder}"),
         None => "a CA or another key".to_owned(),
@@ -89,7 +92,10 @@ pub fn write(directory: &Path, files: &[(&str, &[u8])]) -> Result<(), CliError> 
             file.as_file().sync_all()?;
             written.push((file, directory.join(name)));
         }
-        written.into_iter().try_for_each(|(file, path)| file.persist(path).map(drop).map_err(io::Error::from))
+        for (file, path) in written {
+            file.persist(path)?;
+        }
+        Ok(())
     };
     write_all().map_err(|error| CliError::Failed(format!("failed to write to {}: {error}", directory.display())))
 }

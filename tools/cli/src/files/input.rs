@@ -26,10 +26,11 @@ pub fn bytes(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
         return read(io::stdin().lock(), limit);
     }
     let file = File::open(path)?;
-    match file.metadata()?.len() {
-        size if size > limit as u64 => Err(too_large(format!("it has {size} bytes, but the limit is {limit}"))),
-        _ => read(file, limit),
+    let size = file.metadata()?.len();
+    if size > limit as u64 {
+        return Err(too_large(format!("it has {size} bytes, but the limit is {limit}")));
     }
+    read(file, limit)
 }
 
 /// Reads a text file. As for kubectl, it is UTF-8 unless a byte order mark says that it is UTF-16.
@@ -37,16 +38,20 @@ pub fn bytes(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
 /// # Errors
 /// Fails if the file is unreadable or too large.
 pub fn text(path: &Path) -> io::Result<String> {
-    Ok(encoding_rs::UTF_8.decode(&bytes(path, TEXT_BYTES_MAX)?).0.into_owned())
+    let bytes = bytes(path, TEXT_BYTES_MAX)?;
+    let (text, _encoding, _had_errors) = encoding_rs::UTF_8.decode(&bytes);
+    Ok(text.into_owned())
 }
 
 /// Reads a stream. It may be endless, so the error for an oversized one cannot state its size.
 fn read(reader: impl Read, limit: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    match reader.take(limit as u64 + 1).read_to_end(&mut bytes)? {
-        size if size > limit => Err(too_large(format!("it is larger than the limit of {limit} bytes"))),
-        _ => Ok(bytes),
+    // One byte more than the limit is enough to tell that the stream exceeds it.
+    let size = reader.take(limit as u64 + 1).read_to_end(&mut bytes)?;
+    if size > limit {
+        return Err(too_large(format!("it is larger than the limit of {limit} bytes")));
     }
+    Ok(bytes)
 }
 
 fn too_large(message: String) -> io::Error {

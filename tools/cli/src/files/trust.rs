@@ -26,11 +26,15 @@ impl GenesisFile {
 
     /// Returns the membership changes beside the genesis, or those of the user's credentials if they reach further.
     pub fn epochs(&self, genesis: &Genesis) -> Result<Epochs, CliError> {
-        let beside = read_epochs(&self.genesis, genesis)?;
+        let with_genesis = read_epochs(&self.genesis, genesis)?;
         let directory = std::env::var_os("LOCKSTEP_CREDENTIALS").map(PathBuf::from).filter(|path| path.is_dir());
-        let own = directory.map(|directory| read_epochs(&directory, genesis)).transpose()?;
-        let last = |epochs: &Epochs| epochs.history().configuration(beside.newest()).cloned();
-        Ok(own.filter(|own| last(own) == last(&beside)).unwrap_or_else(|| beside.clone()))
+        let Some(directory) = directory else { return Ok(with_genesis) };
+        let own = read_epochs(&directory, genesis)?;
+
+        // The user's own changes count only if they lead through the newest membership that came with the genesis.
+        let epoch = with_genesis.newest();
+        let is_continuation = own.history().configuration(epoch) == with_genesis.history().configuration(epoch);
+        Ok(if is_continuation { own } else { with_genesis })
     }
 }
 

@@ -89,7 +89,8 @@ impl ServiceDir {
         }
         // The API server ignores the status in a file, such as one that `kubectl get` wrote.
         let service = ReplicatedService { status: None, ..service.clone() };
-        lockstep_api::resource::validate_update(&service, &ReplicatedService { status: None, ..old }).map_err(|errors| {
+        let old = ReplicatedService { status: None, ..old };
+        lockstep_api::resource::validate_update(&service, &old).map_err(|errors| {
             format!(
                 "the service in {} cannot be updated to this resource: {}; revert the change, choose another directory \
                  with --data-dir, or {remove}",
@@ -99,6 +100,7 @@ impl ServiceDir {
         })
     }
 
+    /// Creates a random admin token that only the owner can read, unless the directory has one.
     fn ensure_token(&self) -> io::Result<()> {
         let file = self.path.join(TOKEN);
         let created = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&file);

@@ -4,6 +4,14 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 /// The loopback ports of all replicas. Each replica has a client, a peer and a metrics port, and may have a web port.
+///
+/// With the base 7400, the service's own web port is 7403, and the replicas have these:
+///
+/// ```text
+/// index   client   peer   metrics   web
+/// 0       7400     7401   7402      7404
+/// 1       7410     7411   7412      7414
+/// ```
 #[derive(Clone, Copy, Debug)]
 pub struct Ports {
     base: u16,
@@ -27,10 +35,12 @@ impl Ports {
         Ports { has_web: true, ..self }.checked()
     }
 
+    /// Checks that all ports are valid port numbers.
     fn checked(self) -> Result<Self, String> {
         let Ports { base, replicas, has_web } = self;
-        let last =
-            usize::from(base) + (replicas.max(1) - 1) * Self::STEP + if has_web { Self::WEB } else { Self::METRICS };
+        let last_index = replicas.max(1) - 1;
+        let last_offset = if has_web { Self::WEB } else { Self::METRICS };
+        let last = usize::from(base) + last_index * Self::STEP + last_offset;
         if base == 0 || last > usize::from(u16::MAX) {
             return Err(format!(
                 "--port-base {base}: {replicas} replicas need ports {base} to {last}; choose a base from 1 to 65400"
@@ -39,8 +49,8 @@ impl Ports {
         Ok(self)
     }
 
-    fn address(self, index: usize, kind: usize) -> SocketAddr {
-        let port = usize::from(self.base) + index * Self::STEP + kind;
+    fn address(self, index: usize, offset: usize) -> SocketAddr {
+        let port = usize::from(self.base) + index * Self::STEP + offset;
         SocketAddr::from((Ipv4Addr::LOCALHOST, u16::try_from(port).expect("the constructor checked the range")))
     }
 

@@ -29,16 +29,24 @@ impl Replacement<'_> {
     /// by `&&`, so the old voter is removed only after the new one was added.
     pub fn commands(&self, model: FaultModel) -> Vec<String> {
         let options = options(self.others, self.token);
-        let mut commands: Vec<String> = self.data.map(move_away).into_iter().collect();
+        let mut commands = Vec::new();
+        if let Some(data) = self.data {
+            commands.push(move_away(data));
+        }
         if let (FaultModel::Byzantine, Some(old)) = (model, self.old) {
             // This command waits for the old process to end.
             commands.push(format!("lockstep members replace {old} --with {}{options}", quoted(self.address)));
         } else {
             commands.push(format!("lockstep members add {} --voter{options}", self.address));
-            commands.extend(self.old.map(|old| removal(old, self.others, self.token)));
+            if let Some(old) = self.old {
+                commands.push(removal(old, self.others, self.token));
+            }
         }
+
         let last = commands.len() - 1;
-        commands[..last].iter_mut().for_each(|command| command.push_str(" &&"));
+        for command in &mut commands[..last] {
+            command.push_str(" &&");
+        }
         commands
     }
 }
@@ -53,12 +61,21 @@ pub fn removal(old: Slot, others: &[String], token: Option<&Path>) -> String {
     format!("lockstep members remove {old}{}", options(others, token))
 }
 
+/// Returns the options with which a command reaches the replicas at `others` as their admin.
 fn options(others: &[String], token: Option<&Path>) -> String {
     let option = |name: &str, path: &Path| format!(" {name} {}", quoted(absolute(path).display()));
-    let credentials = token.and_then(credentials_beside).map(|directory| option("--credentials", &directory));
-    let tls = token.and_then(Path::parent).and_then(admin_directory).map(|directory| option("--tls", &directory));
-    let token = tls.or_else(|| token.map(|token| option("--admin-token-file", token)));
-    format!(" --endpoints {}{}{}", others.join(","), token.unwrap_or_default(), credentials.unwrap_or_default())
+    let mut options = format!(" --endpoints {}", others.join(","));
+    let Some(token) = token else { return options };
+
+    // The admin's certificate makes the token unnecessary.
+    match token.parent().and_then(admin_directory) {
+        Some(directory) => options += &option("--tls", &directory),
+        None => options += &option("--admin-token-file", token),
+    }
+    if let Some(directory) = credentials_beside(token) {
+        options += &option("--credentials", &directory);
+    }
+    options
 }
 
 /// Returns an unused path next to `data`, ending in `.old` or `.old-N`.

@@ -47,14 +47,20 @@ impl RunningService {
             let genesis = genesis_in(&directory).ok().filter(|genesis| genesis.service == service)?;
             Some((port_in(&directory)?, genesis, directory))
         });
-        let (base, genesis, directory) = found.next().filter(|_| found.next().is_none())?;
+        let (base, genesis, directory) = found.next()?;
+        if found.next().is_some() {
+            return None;
+        }
+
         let ports = Ports::new(base, genesis.voters.len()).ok()?;
-        let local_replica = |(index, initial): (usize, &ReplicaId)| {
+        let mut replicas = Vec::new();
+        for (index, initial_voter) in genesis.voters.iter().enumerate() {
             let data = directory.join(format!("r{}", index + 1));
-            let replica = lockstep_replica::identity_of(&data).map_or(*initial, |identity| identity.replica);
-            LocalReplica { replica, address: ports.client(index).to_string(), log: data.with_extension("log"), data }
-        };
-        let replicas = genesis.voters.iter().enumerate().map(local_replica).collect();
+            let log = data.with_extension("log");
+            // A replica that has been replaced has another ID than the genesis lists.
+            let replica = lockstep_replica::identity_of(&data).map_or(*initial_voter, |identity| identity.replica);
+            replicas.push(LocalReplica { replica, address: ports.client(index).to_string(), log, data });
+        }
         let wanted_code = fs::read_to_string(directory.join(WANTED_CODE)).ok().and_then(|text| text.parse().ok());
         let token = directory.join(TOKEN);
         Some(RunningService { credentials: credentials_beside(&token), token, replicas, wanted_code })
@@ -75,7 +81,9 @@ pub fn has_credentials(services: &Path) -> bool {
 /// It is found by its ports, because such a service may not reveal its ID to a client without a certificate.
 pub fn tls_dir(endpoints: &[String]) -> Option<PathBuf> {
     let endpoint_of = |directory: &Path| {
-        let ports = Ports::new(port_in(directory)?, genesis_in(directory).ok()?.voters.len()).ok()?;
+        let base = port_in(directory)?;
+        let genesis = genesis_in(directory).ok()?;
+        let ports = Ports::new(base, genesis.voters.len()).ok()?;
         let names = |client: SocketAddr| [client.to_string(), format!("localhost:{}", client.port())];
         (0..ports.replicas).flat_map(|index| names(ports.client(index))).find(|name| endpoints.contains(name))
     };
@@ -86,8 +94,13 @@ pub fn tls_dir(endpoints: &[String]) -> Option<PathBuf> {
 /// Returns the base port if a service is running from the directory.
 fn port_in(directory: &Path) -> Option<u16> {
     let lock = File::open(directory.join(LOCK)).ok()?;
-    let runs = matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock));
-    fs::read_to_string(directory.join(LOCK)).ok().filter(|_| runs)?.parse().ok()
+    // The file outlives `lockstep dev`, so only its lock shows that the service runs.
+    let is_running = matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock));
+    if !is_running {
+        return None;
+    }
+    let text = fs::read_to_string(directory.join(LOCK)).ok()?;
+    text.parse().ok()
 }
 
 /// Returns the ID of the service in a directory.

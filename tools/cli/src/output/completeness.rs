@@ -46,7 +46,8 @@ pub fn with_completeness(mut value: Value, missing: Option<&str>) -> Value {
 
 /// Returns the error for a result that lacks something.
 pub fn incomplete(value: Value, missing: &str, advice: &str) -> CliError {
-    let (message, mut result) = (one_line(format!("{missing}; {advice}")), with_completeness(value, Some(missing)));
+    let message = one_line(format!("{missing}; {advice}"));
+    let mut result = with_completeness(value, Some(missing));
     result["error"] = json!(message);
     CliError::Incomplete { message, result: Box::new(result) }
 }
@@ -61,5 +62,6 @@ pub fn print(output: Output, result: Result<Printed, CliError>) -> Result<(), Cl
     {
         output.print(b"", result)?;
     }
-    result.and_then(|(text, value)| output.print(text.as_bytes(), &value))
+    let (text, value) = result?;
+    output.print(text.as_bytes(), &value)
 }

@@ -61,10 +61,10 @@ impl Output {
     /// # Errors
     /// Fails if `--raw` is combined with a structured format.
     pub(crate) fn check_raw(self, raw: bool) -> Result<bool, CliError> {
-        match raw && self != Output::Table {
-            true => Err(CliError::Usage("--raw cannot be combined with --output json or yaml".to_owned())),
-            false => Ok(raw),
+        if raw && self != Output::Table {
+            return Err(CliError::Usage("--raw cannot be combined with --output json or yaml".to_owned()));
         }
+        Ok(raw)
     }
 
     /// Serializes `value` with a trailing newline. Returns `None` for the text format.

@@ -63,8 +63,13 @@ impl ReportOptions {
 fn fit(mut value: Value, limit: usize) -> String {
     loop {
         let text = value.to_string();
-        let fields = value.as_object_mut().filter(|_| text.len() > limit).map(|object| object.values_mut());
-        match fields.and_then(|fields| fields.max_by_key(|field| field.to_string().len())) {
+        if text.len() <= limit {
+            return text;
+        }
+        let Some(object) = value.as_object_mut() else { return text };
+        let largest = object.values_mut().max_by_key(|field| field.to_string().len());
+        // Each round cuts a tenth off the largest field.
+        match largest {
             Some(Value::Array(items)) if !items.is_empty() => items.truncate(items.len() * 9 / 10),
             Some(Value::String(words)) if !words.is_empty() => {
                 words.truncate(words.floor_char_boundary(words.len() * 9 / 10))

@@ -69,13 +69,15 @@ pub fn render<const COLUMNS: usize>(header: [&str; COLUMNS], rows: &[[Cell; COLU
     let widths: Vec<usize> = (0..COLUMNS).map(width).collect();
     let mut text = String::new();
     for line in lines {
+        // The line ends with its last cell that has text, so that it has no trailing spaces.
         let last = line.iter().rposition(|cell| !cell.text.is_empty()).unwrap_or(0);
         for (column, cell) in line[..=last].iter().enumerate() {
             let style = if colours { cell.tone.style() } else { Style::new() };
             // Writing to a `String` cannot fail.
             let _ = write!(text, "{style}{}{style:#}", cell.text);
             if column < last {
-                text.extend(std::iter::repeat_n(' ', widths[column] - cell.text.chars().count() + 2));
+                let padding = widths[column] - cell.text.chars().count() + 2;
+                text.extend(std::iter::repeat_n(' ', padding));
             }
         }
         text.push('\n');

@@ -10,14 +10,22 @@ const SHORTCUTS: [&str; 4] = ["put", "get", "del", "txn"];
 
 /// Moves the options that precede the command behind it, expands `put` to `kv put`, and `version` to `--version`.
 ///
+/// ```text
+/// lockstep --endpoints a:7400 put colour blue   becomes   lockstep kv put --endpoints a:7400 colour blue
+/// ```
+///
 /// clap's global options would not do, because each command would then accept and list them, even if it is local.
 pub fn normalize(root: &Command, arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut rest = arguments.into_iter().peekable();
+    // The new line starts with the name of the program.
     let mut line: Vec<OsString> = rest.next().into_iter().collect();
+
+    // Set aside the options that precede the command.
     let mut options = Vec::new();
     while let Some(words) = rest.peek().and_then(|word| option_words(root, &word.to_string_lossy())) {
         options.extend(rest.by_ref().take(words));
     }
+
     let mut command = root;
     if rest.next_if(|word| word == "version").is_some() {
         line.push("--version".into());
@@ -25,6 +33,8 @@ pub fn normalize(root: &Command, arguments: impl IntoIterator<Item = OsString>) 
         line.push("kv".into());
         command = root.find_subcommand("kv").unwrap_or(root);
     }
+
+    // Copy the names of the command and its subcommands. The options go behind the last of them.
     while let Some(inner) = rest.peek().and_then(|word| command.find_subcommand(word)) {
         command = inner;
         line.extend(rest.next());
@@ -34,8 +44,11 @@ pub fn normalize(root: &Command, arguments: impl IntoIterator<Item = OsString>) 
 
 /// Corrects the usage line of an error, in which clap lists options from the environment as if they were required.
 pub fn with_typed_usage(mut error: Error, root: Command, line: &[OsString]) -> Error {
-    let typed = without_environment(root).try_get_matches_from(line).err().filter(|typed| typed.kind() == error.kind());
-    if let Some(usage) = typed.as_ref().and_then(|typed| typed.get(ContextKind::Usage)) {
+    // Without the environment, the same mistake gives a usage line with only what the user has typed.
+    if let Err(typed) = without_environment(root).try_get_matches_from(line)
+        && typed.kind() == error.kind()
+        && let Some(usage) = typed.get(ContextKind::Usage)
+    {
         error.insert(ContextKind::Usage, usage.clone());
     }
     error
@@ -47,20 +60,25 @@ fn without_environment(command: Command) -> Command {
 
 /// Returns the number of words that an option and its value take, or `None` if no command has such an option.
 fn option_words(root: &Command, word: &str) -> Option<usize> {
-    let (option, has_value) = match word.strip_prefix("--") {
+    // The value can be part of the same word, as in `--output=json` and `-ojson`.
+    let (option, has_inline_value) = match word.strip_prefix("--") {
         Some(long) => {
             let name = long.split('=').next();
-            (find(root, &|option| option.get_long() == name)?, long.contains('='))
+            let option = find(root, &|option| option.get_long() == name)?;
+            (option, long.contains('='))
         }
         None => {
             let mut letters = word.strip_prefix('-')?.chars();
             let letter = letters.next()?;
-            (find(root, &|option| option.get_short() == Some(letter))?, letters.next().is_some())
+            let option = find(root, &|option| option.get_short() == Some(letter))?;
+            (option, letters.next().is_some())
         }
     };
-    Some(if option.get_action().takes_values() && !has_value { 2 } else { 1 })
+    let takes_next_word = option.get_action().takes_values() && !has_inline_value;
+    Some(if takes_next_word { 2 } else { 1 })
 }
 
+/// Returns the first matching option of `command`, or else of any command below it.
 fn find<'a>(command: &'a Command, matches: &dyn Fn(&Arg) -> bool) -> Option<&'a Arg> {
     let own = command.get_arguments().find(|option| matches(option));
     own.or_else(|| command.get_subcommands().find_map(|inner| find(inner, matches)))

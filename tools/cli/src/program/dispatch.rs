@@ -34,7 +34,9 @@ pub fn execute(command: Command) -> Execution {
 async fn dispatch(mut command: Command) -> Result<(), CliError> {
     attach_certificates(&mut command)?;
     let need = command.need();
-    if let Some(service) = command.service_mut().filter(|_| need != Need::Nothing) {
+    if need != Need::Nothing
+        && let Some(service) = command.service_mut()
+    {
         credentials::attach(service, need).await?;
     }
     default_to_dev_token(&mut command).await;
@@ -67,7 +69,10 @@ async fn dispatch(mut command: Command) -> Result<(), CliError> {
                 .await
         }
         Command::Council(args) => council::run(args).await,
-        Command::Genesis(service) => print_raw(genesis_to_json(&genesis::of(&service, "genesis").await?).as_bytes()),
+        Command::Genesis(service) => {
+            let genesis = genesis::of(&service, "genesis").await?;
+            print_raw(genesis_to_json(&genesis).as_bytes())
+        }
         Command::Receipt(args) => receipt::run(&args),
         Command::Chain(args) => chain::run(args).await,
         Command::Evidence(args) => evidence::run(args).await,
@@ -88,13 +93,14 @@ async fn dispatch(mut command: Command) -> Result<(), CliError> {
 /// Parses the command that `council propose` names, and points it at the service of the proposal.
 fn proposed(words: &[OsString], service: ServiceOptions) -> Result<Command, CliError> {
     let usage = |cause: &str| CliError::Usage(format!("cannot propose this command: {cause}"));
-    let locates = |word: &OsString| {
+    let locates_service = |word: &OsString| {
         let name = word.to_string_lossy().split('=').next().unwrap_or_default().to_owned();
         ["--endpoints", "--credentials", "--tls", "--service-id", "--timeout"].contains(&&*name)
     };
-    if words.iter().any(locates) {
+    if words.iter().any(locates_service) {
         return Err(usage("put the options that locate the service before `--`"));
     }
+
     let line = std::iter::once("lockstep".into()).chain(words.iter().cloned());
     let mut command = Cli::try_parse_from(line).unwrap_or_else(|error| error.exit()).command;
     // Any other command would take effect at once.
@@ -103,7 +109,10 @@ fn proposed(words: &[OsString], service: ServiceOptions) -> Result<Command, CliE
         Command::Snapshot(_) | Command::Backup(_) | Command::Recover(_) | Command::Replay(_) => false,
         _ => command.need() == Need::AdminKey,
     };
-    *command.service_mut().filter(|_| is_governed).ok_or_else(|| usage("it needs no approval"))? = service;
+    match command.service_mut() {
+        Some(options) if is_governed => *options = service,
+        _ => return Err(usage("it needs no approval")),
+    }
     Ok(command)
 }
 
@@ -124,7 +133,8 @@ fn attach_certificates(command: &mut Command) -> Result<(), CliError> {
 
 /// Gives an admin command that has no token that of its service, if `lockstep dev` runs it from the current directory.
 async fn default_to_dev_token(command: &mut Command) {
-    if !command.token_mut().is_some_and(|token| token.is_unset() && !token.is_unused) {
+    let lacks_token = command.token_mut().is_some_and(|token| token.is_unset() && !token.is_unused);
+    if !lacks_token {
         return;
     }
     let Some(service) = command.service_mut() else { return };

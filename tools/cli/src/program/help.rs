@@ -23,15 +23,18 @@ pub const GROUPS: [(&str, &[&str]); 10] = [
 
 /// Makes the help of `program` list its visible commands under the headings of [`GROUPS`].
 pub fn grouped(program: Command) -> Command {
-    let (heading, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
+    let heading = program.get_styles().get_header();
+    let literal = program.get_styles().get_literal();
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (title, names) in GROUPS {
-        let shown = names.iter().filter_map(|name| program.find_subcommand(name)).filter(|it| !it.is_hide_set());
+        let shown =
+            names.iter().filter_map(|name| program.find_subcommand(name)).filter(|command| !command.is_hide_set());
         for (index, command) in shown.enumerate() {
             if index == 0 {
                 let _ = writeln!(template, "\n{heading}{title}:{heading:#}");
             }
-            let (name, about) = (command.get_name(), command.get_about().unwrap_or_default());
+            let name = command.get_name();
+            let about = command.get_about().unwrap_or_default();
             let _ = writeln!(template, "  {literal}{name:<12}{literal:#} {about}");
         }
     }

@@ -45,7 +45,8 @@ pub fn block_on(program: &str, work: impl Future<Output = Result<(), CliError>>)
         Ok(()) => ExitCode::SUCCESS,
         Err(error @ (CliError::OutputClosed | CliError::Reported)) => ExitCode::from(error.code()),
         Err(error) => {
-            eprintln!("{program}: {}", advise_through(program, &credentials::with_remedy(error.to_string())));
+            let message = credentials::with_remedy(error.to_string());
+            eprintln!("{program}: {}", advise_through(program, &message));
             ExitCode::from(error.code())
         }
     }
@@ -54,6 +55,7 @@ pub fn block_on(program: &str, work: impl Future<Output = Result<(), CliError>>)
 /// Rewrites the commands that a message advises for `program`, because a user of the plugin may not have `lockstep`.
 fn advise_through(program: &str, message: &str) -> String {
     let advised = message.replace("`lockstep ", &format!("`{program} "));
+    // The plugin has no `dev` command.
     advised.replace(&format!("`{program} dev"), "`lockstep dev")
 }
 

@@ -43,9 +43,12 @@ impl Cli {
     pub fn from_command_line() -> Self {
         let line = arguments::normalize(&Cli::command(), std::env::args_os());
         let matches = help::grouped(Cli::command()).try_get_matches_from(&line);
-        matches
-            .and_then(|matches| Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command())))
-            .unwrap_or_else(|error| arguments::with_typed_usage(error, Cli::command(), &line).exit())
+        let parsed = matches
+            .and_then(|matches| Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command())));
+        match parsed {
+            Ok(cli) => cli,
+            Err(error) => arguments::with_typed_usage(error, Cli::command(), &line).exit(),
+        }
     }
 }
 
