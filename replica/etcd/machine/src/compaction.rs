@@ -18,6 +18,7 @@ const DELAY_MS: u64 = 500;
 /// The number of events that one step visits.
 pub(crate) const STEP_EVENTS: usize = 2048;
 
+/// Makes `revision` the oldest one that new reads and watches may use, and schedules the removal of older events.
 pub(crate) fn compact(transaction: &mut Transaction, revision: i64) -> Result<(), Failure> {
     let before = View::Live(transaction.store()).head();
     if revision <= before.compacted {
@@ -34,7 +35,8 @@ pub(crate) fn compact(transaction: &mut Transaction, revision: i64) -> Result<()
 /// Extends the removal to the events of the last compaction's own revision.
 pub(crate) fn reclaim(transaction: &mut Transaction) -> Result<(), Failure> {
     let head = View::Live(transaction.store()).head();
-    if !head.is_reclaimable() || head.sweep_to > head.compacted {
+    let is_scheduled = head.sweep_to > head.compacted;
+    if !head.is_reclaimable() || is_scheduled {
         return Ok(());
     }
     schedule(transaction, Head { sweep_to: head.compacted + 1, ..head })
@@ -42,13 +44,22 @@ pub(crate) fn reclaim(transaction: &mut Transaction) -> Result<(), Failure> {
 
 /// Returns whether [`Request::Reclaim`](crate::Request) would free more than this many bytes of the quota.
 pub fn reclaims_more_than(view: View<'_>, bytes: u64) -> bool {
-    let (head, mut freed, mut obsolete) = (view.head(), 0, Vec::new());
-    view.events(head.retained).take_while(|event| event.meta.position.revision <= head.compacted).any(|event| {
+    let head = view.head();
+    let size_of_entry =
+        |key: Vec<u8>| view.get(&key).map_or(0, |value| ENTRY_OVERHEAD + (key.len() + value.len()) as u64);
+    let mut freed = 0;
+    let mut obsolete = Vec::new();
+    for event in view.events(head.retained) {
+        if event.meta.position.revision > head.compacted {
+            break;
+        }
         list_obsolete(view, &event, &mut obsolete);
-        let size = |key: Vec<u8>| view.get(&key).map_or(0, |value| ENTRY_OVERHEAD + (key.len() + value.len()) as u64);
-        freed += obsolete.drain(..).map(size).sum::<u64>();
-        freed > bytes
-    })
+        freed += obsolete.drain(..).map(size_of_entry).sum::<u64>();
+        if freed > bytes {
+            return true;
+        }
+    }
+    false
 }
 
 /// Stores the head, and starts the delay if there are events to remove.
@@ -73,9 +84,13 @@ pub(crate) fn step(transaction: &mut Transaction) -> Result<(), Failure> {
     }
     let next = events.next().map(|event| event.meta.position);
     drop(events);
-    obsolete.iter().try_for_each(|key| transaction.delete(key).map(drop))?;
+
+    for key in &obsolete {
+        transaction.delete(key)?;
+    }
     head.retained = next.unwrap_or(end).max(head.retained);
     if next.is_none() {
+        // This removal is complete. A compaction that has arrived in the meantime gets a delay of its own.
         return schedule(transaction, head);
     }
     transaction.set_timer(TIMER.to_vec(), 0)?;
@@ -86,10 +101,16 @@ pub(crate) fn step(transaction: &mut Transaction) -> Result<(), Failure> {
 fn list_obsolete(view: View<'_>, event: &StoredEvent<'_>, obsolete: &mut Vec<Vec<u8>>) {
     if let Some(previous) = view.event(event.meta.previous) {
         obsolete.push(previous.meta.position.key(EVENT).to_vec());
-        obsolete.extend(previous.may_overflow().then(|| previous.meta.position.key(OVERFLOW).to_vec()));
+        if previous.may_overflow() {
+            obsolete.push(previous.meta.position.key(OVERFLOW).to_vec());
+        }
     }
     if event.meta.is_delete() {
         obsolete.push(event.meta.position.key(EVENT).to_vec());
-        obsolete.extend((view.newest(event.key()) == Some(event.meta)).then(|| layout::key_entry(event.key())));
+        // The key's entry stays if the key has had a later event.
+        let is_newest = view.newest(event.key()) == Some(event.meta);
+        if is_newest {
+            obsolete.push(layout::key_entry(event.key()));
+        }
     }
 }

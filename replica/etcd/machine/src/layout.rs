@@ -17,6 +17,20 @@
 //!
 //! The tables `b` and `r` to `u` need feature level 5.
 //!
+//! For example, a put of `x` at revision 2, a put of `y` at revision 3 and a delete of `x` at revision 4 leave these
+//! entries. A position is written as revision.index.
+//!
+//! ```text
+//! e 2.0   x, version 1, its value    no previous event
+//! e 3.0   y, version 1, its value    no previous event
+//! e 4.0   x, version 0 (a delete)    previous event 2.0
+//! h       revision 4
+//! k x     the meta of event 4.0
+//! k y     the meta of event 3.0
+//! ```
+//!
+//! A read of `x` at revision 3 starts at `k x`, finds that event 4.0 is too new, and follows its link to event 2.0.
+//!
 //! A snapshot is checked entry by entry, so readers tolerate a missing counterpart.
 
 use lockstep_machine::Store;
@@ -80,7 +94,9 @@ impl Position {
     }
 
     fn read(bytes: &mut &[u8]) -> Option<Self> {
-        Some(Position { revision: read_bounded(bytes)?, index: read_number(bytes)?.try_into().ok()? })
+        let revision = read_bounded(bytes)?;
+        let index = read_number(bytes)?.try_into().ok()?;
+        Some(Position { revision, index })
     }
 }
 
@@ -161,6 +177,7 @@ impl Meta {
     /// Returns a delete at `position` that follows the key's `newest` event.
     pub(crate) fn after(newest: Option<&Meta>, position: Position) -> Self {
         let Some(newest) = newest else { return Meta { position, ..Meta::default() } };
+        // The depth wraps after 256 events, which starts a new group of events that share a shortcut.
         let depth = newest.depth.wrapping_add(1);
         let shortcut = if depth == 0 { newest.position } else { newest.shortcut };
         Meta { position, previous: newest.position, shortcut, depth, ..Meta::default() }
@@ -187,7 +204,8 @@ impl Meta {
             shortcut: Position::read(bytes)?,
             depth: read_number(bytes)?.try_into().ok()?,
         };
-        (meta.previous.max(meta.shortcut) < meta.position).then_some(meta)
+        let links_point_back = meta.previous.max(meta.shortcut) < meta.position;
+        links_point_back.then_some(meta)
     }
 }
 
@@ -219,7 +237,8 @@ impl Lease {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let [ttl, renewed, keys] = fixed_numbers(bytes)?;
         let lease = Lease { ttl, renewed: renewed.cast_unsigned(), keys: keys.cast_unsigned() };
-        ((1..=TTL_MAX).contains(&ttl) && lease.keys <= LEASE_KEYS_MAX).then_some(lease)
+        let is_valid = (1..=TTL_MAX).contains(&ttl) && lease.keys <= LEASE_KEYS_MAX;
+        is_valid.then_some(lease)
     }
 }
 
@@ -235,6 +254,7 @@ pub(crate) fn lease_entry(table: u8, id: i64) -> [u8; 9] {
     key
 }
 
+/// Returns the key of the entry that attaches a key to a lease.
 pub(crate) fn attachment(id: i64, key: &[u8]) -> Vec<u8> {
     [&lease_entry(ATTACHED, id), key].concat()
 }
@@ -267,20 +287,26 @@ pub(crate) fn level_of(key: &[u8]) -> FeatureLevel {
     }
 }
 
+/// Decodes exactly `N` big-endian numbers of eight bytes each.
 pub(crate) fn fixed_numbers<const N: usize>(bytes: &[u8]) -> Option<[i64; N]> {
-    let (numbers, []) = bytes.as_chunks() else { return None };
-    Some(<[[u8; 8]; N]>::try_from(numbers).ok()?.map(i64::from_be_bytes))
+    let (chunks, []) = bytes.as_chunks() else { return None };
+    let numbers = <[[u8; 8]; N]>::try_from(chunks).ok()?;
+    Some(numbers.map(i64::from_be_bytes))
 }
 
 /// Appends numbers as the varints of protocol buffers.
 pub(crate) fn write_numbers(out: &mut Vec<u8>, numbers: impl IntoIterator<Item = u64>) {
-    numbers.into_iter().for_each(|number| prost::encoding::encode_varint(number, out));
+    for number in numbers {
+        prost::encoding::encode_varint(number, out);
+    }
 }
 
 pub(crate) fn read_number(bytes: &mut &[u8]) -> Option<u64> {
     prost::encoding::decode_varint(bytes).ok()
 }
 
+/// Reads a revision or a version, which must not exceed [`NUMBER_MAX`].
 fn read_bounded(bytes: &mut &[u8]) -> Option<i64> {
-    Some(read_number(bytes)?.cast_signed()).filter(|number| (0..=NUMBER_MAX).contains(number))
+    let number = read_number(bytes)?.cast_signed();
+    (0..=NUMBER_MAX).contains(&number).then_some(number)
 }

@@ -29,8 +29,12 @@ impl View<'_> {
     /// Returns the whole seconds that remain of a lease at a time of the service clock. As in etcd, a lease that has
     /// just been renewed has one second less than its TTL.
     pub fn remaining(self, lease: &Lease, clock: u64) -> i64 {
-        let own = (lease.ttl * SECOND).saturating_sub(since(lease.renewed, clock).max(0));
-        (own.max(self.extension(lease, clock)).saturating_sub(1) / SECOND).clamp(0, lease.ttl)
+        let elapsed = since(lease.renewed, clock).max(0);
+        let left_by_renewal = (lease.ttl * SECOND).saturating_sub(elapsed);
+        let left = left_by_renewal.max(self.extension(lease, clock));
+        // Without one microsecond, a whole number of seconds rounds down to the next lower one.
+        let seconds = left.saturating_sub(1) / SECOND;
+        seconds.clamp(0, lease.ttl)
     }
 
     /// Returns whether a lease that has no entry still has keys. Its id is not free until they are deleted.
@@ -45,7 +49,13 @@ impl View<'_> {
     /// Returns the microseconds that the last election leaves to a lease, without the grace. They may be negative.
     fn extension(self, lease: &Lease, clock: u64) -> i64 {
         let elected = self.get(&[ELECTED]).and_then(|time| time.first_chunk().copied()).map(u64::from_be_bytes);
-        let Some(elected) = elected.filter(|elected| since(lease.renewed, *elected) >= 0) else { return i64::MIN };
+        let Some(elected) = elected else { return i64::MIN };
+        let is_renewed_after_election = since(lease.renewed, elected) < 0;
+        if is_renewed_after_election {
+            return i64::MIN;
+        }
+
+        // The election starts a new period, but all periods since the last renewal are bounded together.
         let period = (lease.ttl + RECONNECT_SECONDS) * SECOND;
         let in_total = (RESTARTS_MAX * period).saturating_sub(since(lease.renewed, clock));
         let restarted = period.saturating_sub(since(elected, clock));
@@ -69,19 +79,22 @@ pub(crate) fn restart_all(context: &Context, transaction: &mut Transaction) -> R
 pub(crate) fn has_ended(context: &Context, transaction: &mut Transaction, id: i64) -> Result<bool, Failure> {
     let view = View::Live(transaction.store());
     let Some(lease) = view.lease(id) else { return Ok(view.is_expiring(id)) };
-    let left = view.extension(&lease, context.clock).saturating_add(GRACE_MS.cast_signed() * 1000);
-    if left <= 0 {
+    let left_micros = view.extension(&lease, context.clock).saturating_add(GRACE_MS.cast_signed() * 1000);
+    if left_micros <= 0 {
         return Ok(true);
     }
     let name = layout::lease_entry(LEASE, id).to_vec();
-    transaction.set_timer(name, left.cast_unsigned().div_ceil(1000)).map(|()| false)
+    transaction.set_timer(name, left_micros.cast_unsigned().div_ceil(1000))?;
+    Ok(false)
 }
 
 /// Grants a lease, and returns its id and its TTL.
 pub(crate) fn grant(context: &Context, transaction: &mut Transaction, id: i64, ttl: i64) -> Result<[i64; 2], Failure> {
+    if ttl > TTL_MAX {
+        return Err(Error::TtlTooLarge.into());
+    }
     let view = View::Live(transaction.store());
     let id = match id {
-        _ if ttl > TTL_MAX => return Err(Error::TtlTooLarge.into()),
         0 => free_id(view, context.seed()),
         id if view.is_taken(id) => return Err(Error::LeaseExists.into()),
         id => id,
@@ -91,6 +104,7 @@ pub(crate) fn grant(context: &Context, transaction: &mut Transaction, id: i64, t
     Ok([id, ttl])
 }
 
+/// Chooses a positive id that has [`ID_BIT`] and that no lease uses.
 fn free_id(view: View<'_>, mut seed: u64) -> i64 {
     loop {
         let id = ((seed | ID_BIT) & (u64::MAX >> 1)).cast_signed();
@@ -122,7 +136,8 @@ pub(crate) fn store(transaction: &mut Transaction, id: i64, lease: Lease, remain
 
 /// Returns the lease that a timer belongs to.
 pub(crate) fn of_timer(name: &[u8]) -> Option<i64> {
-    name.strip_prefix(&[LEASE])?.try_into().ok().map(i64::from_be_bytes)
+    let id = name.strip_prefix(&[LEASE])?.try_into().ok()?;
+    Some(i64::from_be_bytes(id))
 }
 
 /// Removes a lease, and deletes its keys in key order.
@@ -133,7 +148,10 @@ pub(crate) fn revoke(revision: &mut Revision<'_>, id: i64) -> Result<(), Failure
     let (keys, memory) = first_keys(revision.view(), id, revision.transaction.block_memory());
     revision.check_own_memory(memory)?;
     revision.check_block_memory(memory)?;
-    keys.iter().try_for_each(|(key, current)| revision.delete(key, current))
+    for (key, current) in &keys {
+        revision.delete(key, current)?;
+    }
+    Ok(())
 }
 
 /// Does the same for a lease that has ended, which cannot be refused. Returns false if its timer must fire again.
@@ -144,9 +162,13 @@ pub(crate) fn expire(revision: &mut Revision<'_>, id: i64) -> Result<bool, Failu
     let left = revision.transaction.block_memory().map(|max| (max / 2).saturating_sub(revision.held_bytes));
     let (keys, memory) = first_keys(revision.view(), id, left);
     let fits = left.is_none_or(|left| memory <= left);
-    if fits || revision.held_bytes == 0 {
+    // If the block holds nothing yet, no later block would have more room.
+    let is_block_unused = revision.held_bytes == 0;
+    if fits || is_block_unused {
         remove(revision.transaction, id)?;
-        keys.iter().try_for_each(|(key, current)| revision.delete(key, current))?;
+        for (key, current) in &keys {
+            revision.delete(key, current)?;
+        }
     }
     Ok(fits)
 }
@@ -163,23 +185,36 @@ fn remove(transaction: &mut Transaction, id: i64) -> Result<bool, Failure> {
         return Ok(false);
     }
     change_count(transaction, -1)?;
-    transaction.cancel_timer(name.to_vec()).map(|()| true)
+    transaction.cancel_timer(name.to_vec())?;
+    Ok(true)
 }
 
 /// Returns the first keys of a lease whose deletes fit in `memory_max`. Their memory includes the first that does not.
 fn first_keys(view: View<'_>, id: i64, memory_max: Option<u64>) -> (Vec<(Vec<u8>, Meta)>, u64) {
+    let mut keys = Vec::new();
     let mut memory = 0;
-    let fitting = view.attached(id).take_while(|key| {
-        memory += memory_of_delete(key);
-        memory_max.is_none_or(|max| memory <= max)
-    });
-    (fitting.filter_map(|key| Some((key.to_vec(), view.newest(&key)?))).collect(), memory)
+    for key in view.attached(id) {
+        memory += memory_of_delete(&key);
+        if memory_max.is_some_and(|max| memory > max) {
+            break;
+        }
+        if let Some(newest) = view.newest(&key) {
+            keys.push((key.to_vec(), newest));
+        }
+    }
+    (keys, memory)
 }
 
+/// Adds `change` to the number of leases. The time of the last election goes with the last lease.
 fn change_count(transaction: &mut Transaction, change: i32) -> Result<(), Failure> {
-    match View::Live(transaction.store()).lease_count().saturating_add_signed(change) {
-        0 => [LEASE_COUNT, ELECTED].into_iter().try_for_each(|key| transaction.delete(&[key]).map(drop)),
-        count if change > 0 && count > LEASES_MAX => Err(Error::TooManyLeases.into()),
-        count => transaction.put(&[LEASE_COUNT], count.to_be_bytes()),
+    let count = View::Live(transaction.store()).lease_count().saturating_add_signed(change);
+    if count == 0 {
+        transaction.delete(&[LEASE_COUNT])?;
+        transaction.delete(&[ELECTED])?;
+        return Ok(());
     }
+    if change > 0 && count > LEASES_MAX {
+        return Err(Error::TooManyLeases.into());
+    }
+    transaction.put(&[LEASE_COUNT], count.to_be_bytes())
 }

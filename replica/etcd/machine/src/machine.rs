@@ -54,7 +54,8 @@ impl StateMachine for Etcd {
     }
 
     fn may_free_space(&self, request: &[u8]) -> bool {
-        Request::decode(Guard::split(request).1).is_some_and(|request| request.may_free_space())
+        let (_, request) = Guard::split(request);
+        Request::decode(request).is_some_and(|request| request.may_free_space())
     }
 
     fn request_bytes_max(&self) -> usize {
@@ -91,6 +92,7 @@ impl Instance for EtcdInstance {
         let is_reserved = is_reserved(request);
         let (guard, request) = Guard::split(request);
         let request = Request::decode(request).ok_or_else(|| Failure::rejected(FOREIGN_REQUEST))?;
+
         if is_reserved {
             let is_election = matches!(request, Request::Elected);
             let required = if is_election { FeatureLevel::ETCD_TTL_RESTART } else { FeatureLevel::ETCD_USERS };
@@ -102,13 +104,17 @@ impl Instance for EtcdInstance {
             // Leases need the level before an election, because a member may be down from then on.
             self.wanted_level = FeatureLevel::ETCD_TTL_RESTART;
         }
+
         if request.is_guarded() {
             self.admit(guard, transaction.store())?;
         }
+        // The request may change the settings, so the next one must read them again.
         if matches!(request, Request::Auth(_)) && !planted!("etcd-auth-cached") {
             self.auth = None;
         }
-        Ok(self.execute(context, &request, transaction)?.encode())
+
+        let receipt = self.execute(context, &request, transaction)?;
+        Ok(receipt.encode())
     }
 
     /// Answers with etcd's `ResponseOp`. It fails with [`Error::ResponseTooLarge`] above [`Budget::INLINE`].
@@ -120,8 +126,10 @@ impl Instance for EtcdInstance {
         };
         self.admit(guard, store)?;
         validate(&operation, TXN_TOTAL_MAX)?;
+
         let mut budget = Budget::INLINE;
         let response = read(View::Live(store), &operation, &mut budget);
+        // A read that fails has done its work too.
         self.steps += (Budget::INLINE.entries - budget.entries) * EXAMINE_STEPS;
         let response = response?;
         let mut out = Vec::with_capacity(response.encoded_len());
@@ -136,10 +144,11 @@ impl Instance for EtcdInstance {
             transaction.exempt_from_quota();
             return compaction::step(transaction);
         }
-        match lease::of_timer(name) {
-            Some(id) if lease::has_ended(context, transaction, id)? => self.expire(context, id, transaction),
-            _ => Ok(()),
+        let Some(id) = lease::of_timer(name) else { return Ok(()) };
+        if lease::has_ended(context, transaction, id)? {
+            self.expire(context, id, transaction)?;
         }
+        Ok(())
     }
 
     fn prefetch(&self, requests: &[&[u8]], store: &Store) {
@@ -156,10 +165,13 @@ impl Instance for EtcdInstance {
 }
 
 impl EtcdInstance {
+    /// Checks the guard of a request against the settings of authentication.
     fn admit(&mut self, guard: Guard, store: &Store) -> Result<(), Error> {
-        self.auth.get_or_insert_with(|| View::Live(store).auth()).admit(guard)
+        let settings = self.auth.get_or_insert_with(|| View::Live(store).auth());
+        settings.admit(guard)
     }
 
+    /// Starts the changes of a request or a timer, with the limits of the service's feature level.
     fn begin<'a>(&self, context: &Context, transaction: &'a mut Transaction) -> Revision<'a> {
         transaction.lift_write_limit();
         let deletes_max =
@@ -173,10 +185,12 @@ impl EtcdInstance {
             return lease::postpone(transaction, id);
         }
         let mut revision = self.begin(context, transaction);
-        let expired = lease::expire(&mut revision, id);
+        let outcome = lease::expire(&mut revision, id);
         self.steps += revision.deletes() * DELETE_STEPS;
         self.held_bytes = revision.held_bytes;
-        if !expired? {
+
+        let is_complete = outcome?;
+        if !is_complete {
             self.postpones_leases = true;
             lease::postpone(revision.transaction, id)?;
         }
@@ -196,16 +210,22 @@ impl EtcdInstance {
         let mut revision = self.begin(context, transaction);
         let mut receipt = Receipt { height: context.height, base: revision.head.revision, ..Receipt::default() };
         let mut budget = Budget { entries: examined_max, bytes: VALUE_BYTES_MAX };
-        let adds_data = run(context, request, &mut revision, &mut receipt, &mut budget);
-        if matches!(adds_data.as_ref().err().and_then(Error::of), Some(Error::TooManyKeys | Error::TooManyOperations)) {
+        let outcome = run(context, request, &mut revision, &mut receipt, &mut budget);
+
+        // A higher feature level raises both of these limits.
+        let error = outcome.as_ref().err().and_then(Error::of);
+        if matches!(error, Some(Error::TooManyKeys | Error::TooManyOperations)) {
             self.wanted_level = FeatureLevel::ETCD_LARGE_REQUESTS;
         }
-        self.steps += (examined_max - budget.entries) * EXAMINE_STEPS
-            + (VALUE_BYTES_MAX - budget.bytes) as u64 / 16
-            + revision.deletes() * DELETE_STEPS;
+
+        let examined_keys = examined_max - budget.entries;
+        let value_bytes = (VALUE_BYTES_MAX - budget.bytes) as u64;
+        self.steps += examined_keys * EXAMINE_STEPS + value_bytes / 16 + revision.deletes() * DELETE_STEPS;
         self.held_bytes = revision.held_bytes;
+
+        let adds_data = outcome?;
         // A delete adds an event, so it frees space only through a later compaction. A full store must accept both.
-        if !adds_data? {
+        if !adds_data {
             revision.transaction.exempt_from_quota();
         }
         receipt.revision = revision.finish()?;
@@ -223,32 +243,47 @@ fn run(
 ) -> Result<bool, Failure> {
     match *request {
         Request::Operation(ref operation) => {
-            let is_earlier = context.level < FeatureLevel::ETCD_LARGE_REQUESTS;
-            validate(operation, if is_earlier { TXN_OPERATIONS_MAX } else { TXN_TOTAL_MAX })?;
+            let operations_max =
+                if context.level < FeatureLevel::ETCD_LARGE_REQUESTS { TXN_OPERATIONS_MAX } else { TXN_TOTAL_MAX };
+            validate(operation, operations_max)?;
             return run_operation(operation, revision, receipt, budget);
         }
         Request::Auth(ref change) => {
-            receipt.results.extend(auth::apply(context, change, revision.transaction)?);
+            if let Some(result) = auth::apply(context, change, revision.transaction)? {
+                receipt.results.push(result);
+            }
             return Ok(change.adds_data());
         }
         Request::Elected => lease::restart_all(context, revision.transaction)?,
         Request::Compact { revision: oldest } => compaction::compact(revision.transaction, oldest)?,
         Request::Reclaim => compaction::reclaim(revision.transaction)?,
-        Request::Grant { id, ttl } => receipt.results.extend(lease::grant(context, revision.transaction, id, ttl)?),
+        Request::Grant { id, ttl } => {
+            let id_and_ttl = lease::grant(context, revision.transaction, id, ttl)?;
+            receipt.results.extend(id_and_ttl);
+        }
         Request::Revoke { id } => lease::revoke(revision, id)?,
-        Request::KeepAlive { id } => receipt.results.push(lease::keep_alive(context, revision.transaction, id)?),
+        Request::KeepAlive { id } => {
+            let ttl = lease::keep_alive(context, revision.transaction, id)?;
+            receipt.results.push(ttl);
+        }
     }
     Ok(matches!(request, Request::Grant { .. }))
 }
 
+/// Executes the writes of an operation. Returns whether it has put a key. Its ranges are read later, by the replica
+/// that renders the response.
 fn run_operation(
     operation: &Operation,
     revision: &mut Revision<'_>,
     receipt: &mut Receipt,
     budget: &mut Budget,
 ) -> Result<bool, Failure> {
-    let plan = Plan::new(revision.view(), operation, budget);
-    let plan = plan.map_err(|error| if error == Error::ResponseTooLarge { Error::TooManyKeys } else { error })?;
+    let plan = match Plan::new(revision.view(), operation, budget) {
+        Ok(plan) => plan,
+        // The comparisons have spent the budget. Its own error speaks of a response, which is not built here.
+        Err(Error::ResponseTooLarge) => return Err(Error::TooManyKeys.into()),
+        Err(error) => return Err(error.into()),
+    };
     for write in &plan.writes {
         match write {
             Operation::RequestPut(put) => revision.put(put, budget)?,

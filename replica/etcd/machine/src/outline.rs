@@ -42,11 +42,13 @@ impl Keys {
         match self {
             Keys::Range { fields, positions, .. } => {
                 let event = view.event(positions[index]).ok_or(Error::Compacted)?;
-                load(view, fields, event.key(), &event.meta, &mut Budget { entries: 0, bytes: usize::MAX }).map(Some)
+                let mut unlimited = Budget { entries: 0, bytes: usize::MAX };
+                load(view, fields, event.key(), &event.meta, &mut unlimited).map(Some)
             }
             Keys::Replaced { first, .. } => {
-                let event = view.event(Position { index: first.index + index as u32, ..*first });
-                Ok(view.replaced_by(&event.ok_or(Error::Compacted)?))
+                let position = Position { index: first.index + index as u32, ..*first };
+                let event = view.event(position).ok_or(Error::Compacted)?;
+                Ok(view.replaced_by(&event))
             }
         }
     }
@@ -120,16 +122,21 @@ impl Outline {
     /// [`Error::Compacted`] if the view has lost the history.
     pub fn piece(&self, view: View<'_>, mut at: Cursor, piece_bytes: usize) -> Result<(Bytes, Option<Cursor>), Error> {
         let mut piece = Vec::new();
-        while let Some(part) = self.parts.get(at.part).filter(|_| piece.len() < piece_bytes) {
+        while piece.len() < piece_bytes
+            && let Some(part) = self.parts.get(at.part)
+        {
             match part {
                 Part::Encoded(bytes) => piece.extend_from_slice(bytes),
                 Part::Keys(keys, field) => {
                     keys.check(view)?;
                     while at.key < keys.len() && piece.len() < piece_bytes {
-                        keys.get(view, at.key)?.inspect(|kv| message::encode(*field, kv, &mut piece));
+                        if let Some(kv) = keys.get(view, at.key)? {
+                            message::encode(*field, &kv, &mut piece);
+                        }
                         at.key += 1;
                     }
                     if at.key < keys.len() {
+                        // The piece is full, and the next one continues within this part.
                         break;
                     }
                 }
@@ -137,7 +144,8 @@ impl Outline {
             at = Cursor { part: at.part + 1, key: 0 };
         }
         piece.shrink_to_fit();
-        Ok((piece.into(), (at.part < self.parts.len()).then_some(at)))
+        let next = if at.part < self.parts.len() { Some(at) } else { None };
+        Ok((piece.into(), next))
     }
 
     /// Appends the fields of a response. `omitted` has the keys of its ranges, puts and deletes in their order.
@@ -149,11 +157,15 @@ impl Outline {
             Response::ResponseTxn(mut txn) => {
                 let responses = std::mem::take(&mut txn.responses);
                 self.push(txn.encode_to_vec());
-                let mut responses = responses.into_iter().filter_map(|it| it.response);
-                return responses.try_for_each(|response| self.add_nested(view, response, omitted));
+                for response in responses.into_iter().filter_map(|nested| nested.response) {
+                    self.add_nested(view, response, omitted)?;
+                }
+                return Ok(());
             }
         };
         self.push(fields);
+
+        // Read the keys once, only to measure them.
         let keys = omitted.next().expect("the renderer has omitted the keys of each such response");
         keys.check(view)?;
         for index in 0..keys.len() {
@@ -178,8 +190,11 @@ impl Outline {
         };
         let mut inner = Outline::default();
         inner.add(view, response, omitted)?;
-        let start = start_of(field, inner.bytes);
-        self.push([start_of(TXN_RESPONSES, start.len() + inner.bytes), start].concat());
+
+        // Two messages enclose the fields: the `ResponseOp`, and within it the response itself.
+        let response_start = start_of(field, inner.bytes);
+        let response_op_start = start_of(TXN_RESPONSES, response_start.len() + inner.bytes);
+        self.push([response_op_start, response_start].concat());
         self.bytes += inner.bytes;
         self.parts.append(&mut inner.parts);
         Ok(())

@@ -34,7 +34,8 @@ impl<'a> Plan<'a> {
                 if put.lease != 0 && view.lease(put.lease).is_none() {
                     return Err(Error::LeaseNotFound);
                 }
-                if (put.ignore_value || put.ignore_lease) && view.newest(&put.key).is_none_or(|it| it.is_delete()) {
+                let needs_key = put.ignore_value || put.ignore_lease;
+                if needs_key && view.newest(&put.key).is_none_or(|newest| newest.is_delete()) {
                     return Err(Error::KeyNotFound);
                 }
                 self.writes.push(operation);
@@ -43,7 +44,9 @@ impl<'a> Plan<'a> {
             Operation::RequestTxn(txn) => {
                 let succeeded = all_hold(view, &txn.compare, budget)?;
                 self.branches.push(succeeded);
-                operations(branch(txn, succeeded)).try_for_each(|operation| self.add(view, operation, budget))?;
+                for nested in operations(branch(txn, succeeded)) {
+                    self.add(view, nested, budget)?;
+                }
             }
         }
         Ok(())
@@ -66,19 +69,29 @@ fn all_hold(view: View<'_>, compares: &[pb::Compare], budget: &mut Budget) -> Re
 /// Returns whether a comparison holds for every key of its range. An empty range counts as one absent key.
 fn holds(view: View<'_>, compare: &pb::Compare, budget: &mut Budget) -> Result<bool, Error> {
     let range = KeyRange { key: &compare.key, end: &compare.range_end };
-    let (mut result, mut values) = (None, *budget);
+    // The iterator borrows the budget, so the loop charges the compared values to a copy.
+    let mut value_budget = *budget;
+    let mut last_result = None;
     for found in view.keys(range, Position::first(i64::MAX), budget) {
-        let order = found.and_then(|(_, meta)| order(view, compare, &meta, &mut values));
-        if *result.insert(order.map(|order| accepts(compare, order))) != Ok(true) {
+        let ordering = found.and_then(|(_, meta)| order(view, compare, &meta, &mut value_budget));
+        let result = ordering.map(|ordering| accepts(compare, ordering));
+        let holds_for_key = matches!(result, Ok(true));
+        last_result = Some(result);
+        if !holds_for_key {
             break;
         }
     }
-    budget.bytes = values.bytes;
-    if let Some(result) = result {
+    budget.bytes = value_budget.bytes;
+    if let Some(result) = last_result {
         return result;
     }
-    let compares_value = compare.target == CompareTarget::Value as i32;
-    Ok(!compares_value && accepts(compare, order(view, compare, &Meta::default(), budget)?))
+
+    // The range has no keys. An absent key has no value to compare, and its other fields are zero.
+    if compare.target == CompareTarget::Value as i32 {
+        return Ok(false);
+    }
+    let ordering = order(view, compare, &Meta::default(), budget)?;
+    Ok(accepts(compare, ordering))
 }
 
 /// Compares a key's field with the operand. An operand of another kind counts as zero or as empty.
@@ -106,6 +119,7 @@ fn order(view: View<'_>, compare: &pb::Compare, meta: &Meta, budget: &mut Budget
     })
 }
 
+/// Returns whether an ordering satisfies the operator of a comparison. An unknown operator accepts any.
 fn accepts(compare: &pb::Compare, order: Ordering) -> bool {
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => order.is_eq(),

@@ -19,19 +19,29 @@ pub(crate) fn prefetch(requests: &[&[u8]], store: &Store) {
     let keys: Vec<(u32, &[u8])> = requests.iter().filter_map(|request| first_key(request)).collect();
     let entries: Vec<Vec<u8>> = keys.iter().map(|(_, key)| key_entry(key)).collect();
     store.prefetch(entries.iter().map(Vec::as_slice));
-    let read = keys.iter().filter(|(kind, _)| *kind == RANGE).filter_map(|(_, key)| View::Live(store).newest(key));
-    let events: Vec<_> = read.map(|meta| meta.position.key(EVENT)).collect();
+
+    // A key's entry names the event that holds its value.
+    let read_keys = keys.iter().filter(|(kind, _)| *kind == RANGE);
+    let metas = read_keys.filter_map(|(_, key)| View::Live(store).newest(key));
+    let events: Vec<_> = metas.map(|meta| meta.position.key(EVENT)).collect();
     store.prefetch(events.iter().map(|key| &key[..]));
 }
 
 /// Returns the kind of an operation and its key, without decoding it. For a transaction, that is the key of its first
 /// comparison. In all these messages, the key is the first field that has a length.
 fn first_key(request: &[u8]) -> Option<(u32, &[u8])> {
-    let (kind, mut message) = messages(Guard::split(request).1.strip_prefix(&[OPERATION])?).next()?;
+    let (_, request) = Guard::split(request);
+    let operation = request.strip_prefix(&[OPERATION])?;
+    let (kind, mut message) = messages(operation).next()?;
     if kind == NESTED {
-        (_, message) = messages(message).next().filter(|(field, _)| *field == COMPARE)?;
+        let (field, compare) = messages(message).next()?;
+        if field != COMPARE {
+            return None;
+        }
+        message = compare;
     }
-    Some((kind, messages(message).next()?.1)).filter(|(_, key)| key.len() < Store::KEY_BYTES_MAX)
+    let (_, key) = messages(message).next()?;
+    (key.len() < Store::KEY_BYTES_MAX).then_some((kind, key))
 }
 
 #[cfg(test)]

@@ -25,20 +25,25 @@ pub fn range(
     budget: &mut Budget,
 ) -> Result<pb::RangeResponse, Error> {
     let head = view.head();
-    if request.revision > 0 {
+    let revision = if request.revision > 0 {
         check_revision(&head, request.revision)?;
-    }
-    let before = Position::after(if request.revision > 0 { request.revision } else { head.revision });
-    Ok(pb::RangeResponse { header: header(head.revision), ..range_before(view, request, before, count, budget)? })
+        request.revision
+    } else {
+        head.revision
+    };
+    let response = range_before(view, request, Position::after(revision), count, budget)?;
+    Ok(pb::RangeResponse { header: header(head.revision), ..response })
 }
 
 /// Checks that a new read may use a revision.
 pub(crate) fn check_revision(head: &Head, revision: i64) -> Result<(), Error> {
-    match revision {
-        _ if revision > head.revision => Err(Error::FutureRevision),
-        _ if revision < head.compacted => Err(Error::Compacted),
-        _ => Ok(()),
+    if revision > head.revision {
+        return Err(Error::FutureRevision);
     }
+    if revision < head.compacted {
+        return Err(Error::Compacted);
+    }
+    Ok(())
 }
 
 pub(crate) fn header(revision: i64) -> Option<pb::ResponseHeader> {
@@ -65,21 +70,30 @@ pub(crate) fn locate_before(
     before: Position,
     budget: &mut Budget,
 ) -> Result<(pb::RangeResponse, Vec<Position>), Error> {
-    if request.count_only || request.sort_target() != SortTarget::Key || request.sort_order() == SortOrder::Descend {
+    let needs_sort = request.sort_target() != SortTarget::Key || request.sort_order() == SortOrder::Descend;
+    if request.count_only || needs_sort {
         let Selection { keys, more, count } = select(view, request, before, None, budget)?;
         budget.hold(keys.len() * size_of::<Position>())?;
         let positions = keys.iter().map(|(_, meta)| meta.position).collect();
         return Ok((pb::RangeResponse { more, count, ..Default::default() }, positions));
     }
+
     // Without a sort, a key needs no more memory than its position.
-    let (mut response, mut positions, mut memory) = (pb::RangeResponse::default(), Vec::new(), *budget);
+    let mut response = pb::RangeResponse::default();
+    let mut positions = Vec::new();
+    // The iterator borrows the budget, so the loop charges memory to a copy.
+    let mut memory = *budget;
     for found in view.keys(KeyRange { key: &request.key, end: &request.range_end }, before, budget) {
         let (_, meta) = found?;
         response.count += 1;
-        match passes_filters(request, &meta) {
-            true if positions.len() == limit_of(request) => response.more = true,
-            true => positions.push(memory.hold(size_of::<Position>()).map(|()| meta.position)?),
-            false => {}
+        if !passes_filters(request, &meta) {
+            continue;
+        }
+        if positions.len() == limit_of(request) {
+            response.more = true;
+        } else {
+            memory.hold(size_of::<Position>())?;
+            positions.push(meta.position);
         }
     }
     budget.bytes = memory.bytes;
@@ -94,6 +108,7 @@ struct Selection<'a> {
     count: i64,
 }
 
+/// Finds the keys of a response. The count covers the whole range, whatever the filters and the limit.
 fn select<'a>(
     view: View<'a>,
     request: &'a pb::RangeRequest,
@@ -102,8 +117,11 @@ fn select<'a>(
     budget: &mut Budget,
 ) -> Result<Selection<'a>, Error> {
     let limit = limit_of(request);
-    let (mut selected, mut count, mut memory) = (Vec::new(), 0, *budget);
     let wanted = wanted(request, limit);
+    let mut selected = Vec::new();
+    let mut count = 0;
+    // This copy only bounds the selection. The caller charges the budget for the keys that it keeps.
+    let mut memory = *budget;
     for found in view.keys(KeyRange { key: &request.key, end: &request.range_end }, before, budget) {
         let (key, meta) = found?;
         count += 1;
@@ -111,11 +129,17 @@ fn select<'a>(
             memory.hold(KEY_OVERHEAD)?;
             selected.push((key, meta));
         } else if selected.len() == wanted && known_count.is_some() {
+            // Only the count would need the rest of the range.
             break;
         }
     }
+
+    // A sort by value holds all values at once.
     if request.sort_target() == SortTarget::Value {
-        selected.iter().try_for_each(|(_, meta)| budget.hold(view.load(meta).map_or(0, |kv| kv.value.len())))?;
+        for (_, meta) in &selected {
+            let value_bytes = view.load(meta).map_or(0, |kv| kv.value.len());
+            budget.hold(value_bytes)?;
+        }
     }
     sort(view, request, &mut selected);
     let more = selected.len() > limit;
@@ -123,6 +147,7 @@ fn select<'a>(
     Ok(Selection { keys: selected, more, count: known_count.unwrap_or(count) })
 }
 
+/// Returns the maximum number of keys in the response. A limit that is not positive means that there is none.
 fn limit_of(request: &pb::RangeRequest) -> usize {
     usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
 }
@@ -135,31 +160,31 @@ pub(crate) fn load(
     meta: &Meta,
     budget: &mut Budget,
 ) -> Result<pb::KeyValue, Error> {
-    let kv = match request.keys_only {
+    let kv = if !request.keys_only {
+        view.load(meta).unwrap_or_default()
+    } else if request.sort_target() == SortTarget::Value {
+        without_value(Bytes::copy_from_slice(key), meta)
+    } else {
         // etcd answers from its index, which has no leases, unless it needs the values for sorting.
-        true if request.sort_target() != SortTarget::Value => {
-            without_value(Bytes::copy_from_slice(key), &Meta { lease: 0, ..*meta })
-        }
-        true => without_value(Bytes::copy_from_slice(key), meta),
-        false => view.load(meta).unwrap_or_default(),
+        without_value(Bytes::copy_from_slice(key), &Meta { lease: 0, ..*meta })
     };
-    budget.hold(KEY_OVERHEAD + kv.key.len() + kv.value.len()).map(|()| kv)
+    budget.hold(KEY_OVERHEAD + kv.key.len() + kv.value.len())?;
+    Ok(kv)
 }
 
 /// Returns the number of keys that take part in sorting. Like etcd, a request that names a sort target without an order
 /// and without filters sorts only the first keys.
 fn wanted(request: &pb::RangeRequest, limit: usize) -> usize {
+    if request.count_only {
+        return 0;
+    }
     let is_key_order = matches!(
         (request.sort_target(), request.sort_order()),
         (_, SortOrder::None) | (SortTarget::Key, SortOrder::Ascend)
     );
-    match request.count_only {
-        true => 0,
-        false if is_key_order && (!has_filters(request) || request.sort_target() == SortTarget::Key) => {
-            limit.saturating_add(1)
-        }
-        false => usize::MAX,
-    }
+    let first_keys_suffice = is_key_order && (!has_filters(request) || request.sort_target() == SortTarget::Key);
+    // The key beyond the limit shows whether there are more.
+    if first_keys_suffice { limit.saturating_add(1) } else { usize::MAX }
 }
 
 pub(crate) fn has_filters(request: &pb::RangeRequest) -> bool {

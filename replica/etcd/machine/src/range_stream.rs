@@ -63,18 +63,26 @@ impl RangeStream {
     /// # Errors
     /// The revision is compacted or in the future, or the budget is too small.
     pub fn next_chunk(&self, view: View<'_>, budget: &mut Budget) -> Result<(pb::RangeResponse, Option<Self>), Error> {
-        let (request, head) = (&self.request, view.head());
+        let request = &self.request;
+        let head = view.head();
         let newest = self.newest.unwrap_or(head.revision);
         let revision = if request.revision > 0 { request.revision } else { newest };
         check_revision(&head, revision)?;
+
         let limit = if request.limit > 0 { request.limit } else { i64::MAX };
-        let (mut kvs, mut count, mut memory, free) = (Vec::new(), self.count, *budget, budget.bytes);
         let range = KeyRange { key: &request.key, end: &request.range_end };
+        let mut kvs = Vec::new();
+        let mut count = self.count;
         let mut rest = None;
+        // The iterator borrows the budget, so the loop charges memory to a copy.
+        let mut memory = *budget;
+        let free_at_start = budget.bytes;
         for found in view.keys(range, Position::after(revision), budget) {
             let (key, meta) = found?;
+            // Keys beyond the limit are only counted.
             if count < limit && !request.count_only {
-                if free - memory.bytes >= self.chunk_bytes {
+                let is_chunk_full = free_at_start - memory.bytes >= self.chunk_bytes;
+                if is_chunk_full {
                     let request = pb::RangeRequest { key: Bytes::copy_from_slice(&key), ..request.clone() };
                     rest = Some(RangeStream { request, newest: Some(newest), count, ..*self });
                     break;
@@ -84,6 +92,7 @@ impl RangeStream {
             count += 1;
         }
         budget.bytes = memory.bytes;
+
         if rest.is_some() {
             return Ok((pb::RangeResponse { kvs, ..Default::default() }, rest));
         }
@@ -92,6 +101,7 @@ impl RangeStream {
     }
 }
 
+/// Names the feature of a request that cannot be answered in chunks, if it has one.
 fn unsupported(request: &pb::RangeRequest) -> Option<&'static str> {
     if request.sort_target() != SortTarget::Key || request.sort_order() == SortOrder::Descend {
         return Some("custom sort orders");

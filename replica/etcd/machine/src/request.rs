@@ -42,8 +42,12 @@ impl Guard {
 
     /// Separates an encoded request from its guard.
     pub fn split(request: &[u8]) -> (Guard, &[u8]) {
-        let guarded = request.strip_prefix(&[GUARD]).and_then(|mut rest| Some((read_number(&mut rest)?, rest)));
-        guarded.map_or((Guard(None), request), |(revision, rest)| (Guard(Some(revision)), rest))
+        if let Some(mut rest) = request.strip_prefix(&[GUARD])
+            && let Some(revision) = read_number(&mut rest)
+        {
+            return (Guard(Some(revision)), rest);
+        }
+        (Guard(None), request)
     }
 }
 
@@ -106,7 +110,8 @@ fn smallest_value(operation: &Operation) -> Option<usize> {
 impl Request {
     /// Returns a lower bound of the space that the request needs, if it needs any.
     pub fn bytes_min(&self) -> u64 {
-        if let Request::Operation(operation) = self { smallest_value(operation).unwrap_or(0) as u64 } else { 0 }
+        let Request::Operation(operation) = self else { return 0 };
+        smallest_value(operation).unwrap_or(0) as u64
     }
 
     /// Returns whether the request may use the reserve of a disk that is nearly full.
@@ -162,8 +167,10 @@ impl Request {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (tag, mut rest) = bytes.split_first()?;
         if *tag == OPERATION {
+            // Decoding is recursive and multiplies the size, so the limits are checked first.
             crate::size::count_in_operation(rest).ok()?;
-            return pb::RequestOp::decode(Bytes::copy_from_slice(rest)).ok()?.request.map(Request::Operation);
+            let decoded = pb::RequestOp::decode(Bytes::copy_from_slice(rest)).ok()?;
+            return decoded.request.map(Request::Operation);
         }
         let mut number = || read_number(&mut rest).map(u64::cast_signed);
         let request = match *tag {
@@ -208,9 +215,12 @@ impl Receipt {
     /// Decodes the machine's reply. Returns `None` if it is malformed.
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut numbers = std::iter::from_fn(|| read_number(&mut bytes));
-        let (height, base) = (Height::new(numbers.next()?), numbers.next()?.cast_signed());
+        let height = Height::new(numbers.next()?);
+        let base = numbers.next()?.cast_signed();
         let revision = base.checked_add_unsigned(numbers.next()?)?;
-        let branches = (0..numbers.next()?).map(|_| Some(numbers.next()? != 0)).collect::<Option<_>>()?;
-        Some(Receipt { height, base, revision, branches, results: numbers.map(u64::cast_signed).collect() })
+        let branch_count = numbers.next()?;
+        let branches = (0..branch_count).map(|_| Some(numbers.next()? != 0)).collect::<Option<_>>()?;
+        let results = numbers.map(u64::cast_signed).collect();
+        Some(Receipt { height, base, revision, branches, results })
     }
 }

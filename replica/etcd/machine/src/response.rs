@@ -16,8 +16,12 @@ pub fn read(view: View<'_>, operation: &Operation, budget: &mut Budget) -> Resul
     if let Operation::RequestRange(request) = operation {
         return range(view, request, None, budget).map(Response::ResponseRange);
     }
-    let (revision, branches) = (view.head().revision, Plan::new(view, operation, budget)?.branches);
-    render(Some(view), operation, &Receipt { base: revision, revision, branches, ..Receipt::default() }, budget)
+
+    // A transaction is rendered like a write that has added no revision.
+    let revision = view.head().revision;
+    let branches = Plan::new(view, operation, budget)?.branches;
+    let receipt = Receipt { base: revision, revision, branches, ..Receipt::default() };
+    render(Some(view), operation, &receipt, budget)
 }
 
 /// Returns whether [`render`] needs a view for an operation that has this receipt.
@@ -60,9 +64,15 @@ pub(crate) fn render_omitting(
     omitted: Option<&mut Vec<Keys>>,
     budget: &mut Budget,
 ) -> Result<Response, Error> {
-    let (branches, deleted) = (receipt.branches.iter(), receipt.results.iter());
-    let mut response =
-        Renderer { view, branches, deleted, next: Position::after(receipt.base), omitted, budget }.run(operation)?;
+    let mut renderer = Renderer {
+        view,
+        branches: receipt.branches.iter(),
+        deleted: receipt.results.iter(),
+        next: Position::after(receipt.base),
+        omitted,
+        budget,
+    };
+    let mut response = renderer.run(operation)?;
     *header_of(&mut response) = header(receipt.revision);
     Ok(response)
 }
@@ -92,6 +102,7 @@ impl Renderer<'_> {
     fn run(&mut self, operation: &Operation) -> Result<Response, Error> {
         Ok(match operation {
             Operation::RequestRange(request) => {
+                // Without a revision of its own, a range sees the earlier writes of its transaction.
                 let before = if request.revision > 0 { Position::after(request.revision) } else { self.next };
                 Response::ResponseRange(pb::RangeResponse { header: self.header(), ..self.range(request, before)? })
             }
@@ -116,13 +127,17 @@ impl Renderer<'_> {
 
     /// Returns a header with the revision so far.
     fn header(&self) -> Option<pb::ResponseHeader> {
-        header(self.next.revision - i64::from(self.next.index == 0))
+        let has_written = self.next.index != 0;
+        let revision = if has_written { self.next.revision } else { self.next.revision - 1 };
+        header(revision)
     }
 
     fn range(&mut self, request: &pb::RangeRequest, before: Position) -> Result<pb::RangeResponse, Error> {
         let view = self.view.filter(|view| view.head().retained <= before).ok_or(Error::Compacted)?;
         let Some(omitted) = &mut self.omitted else { return range_before(view, request, before, None, self.budget) };
         let (response, positions) = locate_before(view, request, before, self.budget)?;
+
+        // The outline needs only the parts of the request that select the fields of a key.
         let fields =
             pb::RangeRequest { keys_only: request.keys_only, sort_target: request.sort_target, ..Default::default() };
         omitted.push(Keys::Range { fields: Box::new(fields), before, positions });
@@ -140,6 +155,7 @@ impl Renderer<'_> {
         if !is_wanted || events == 0 {
             return Ok(Vec::new());
         }
+
         let view = self.view.filter(|view| view.head().retained <= first).ok_or(Error::Compacted)?;
         let mut replaced = Vec::new();
         for event in view.events(first).take(events as usize) {

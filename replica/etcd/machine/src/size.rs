@@ -20,31 +20,40 @@ pub fn count_in_txn(txn: &[u8]) -> Result<usize, Error> {
         return Err(Error::RequestTooLarge);
     }
     let mut count = 0;
-    visit_txn(txn, 1, &mut count).map(|()| count)
+    visit_txn(txn, 1, &mut count)?;
+    Ok(count)
 }
 
 /// The same for an encoded `RequestOp`.
 pub(crate) fn count_in_operation(operation: &[u8]) -> Result<usize, Error> {
     let mut count = 0;
-    visit_operation(operation, 1, &mut count).map(|()| count)
+    visit_operation(operation, 1, &mut count)?;
+    Ok(count)
 }
 
 fn visit_txn(txn: &[u8], depth: usize, count: &mut usize) -> Result<(), Error> {
     if depth > TXN_DEPTH_MAX {
         return Err(Error::TxnTooLarge);
     }
-    messages(txn).try_for_each(|(field, message)| {
+    for (field, message) in messages(txn) {
         *count += 1;
-        match field {
-            _ if *count > TXN_TOTAL_MAX => Err(Error::TxnTooLarge),
-            COMPARE => Ok(()),
-            _ => visit_operation(message, depth + 1, count),
+        if *count > TXN_TOTAL_MAX {
+            return Err(Error::TxnTooLarge);
         }
-    })
+        if field != COMPARE {
+            visit_operation(message, depth + 1, count)?;
+        }
+    }
+    Ok(())
 }
 
 fn visit_operation(operation: &[u8], depth: usize, count: &mut usize) -> Result<(), Error> {
-    messages(operation).filter(|(field, _)| *field == NESTED).try_for_each(|(_, txn)| visit_txn(txn, depth, count))
+    for (field, message) in messages(operation) {
+        if field == NESTED {
+            visit_txn(message, depth, count)?;
+        }
+    }
+    Ok(())
 }
 
 /// Iterates over the numbers and contents of a message's length-delimited fields, up to the first malformed one.

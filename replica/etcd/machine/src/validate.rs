@@ -41,7 +41,8 @@ fn check_operation(operation: &Operation, operations_max: usize) -> Result<(), E
     match operation {
         Operation::RequestRange(range) => {
             require(!range.key.is_empty(), Error::EmptyKey)?;
-            let is_known = SortOrder::try_from(range.sort_order).and(SortTarget::try_from(range.sort_target)).is_ok();
+            let is_known =
+                SortOrder::try_from(range.sort_order).is_ok() && SortTarget::try_from(range.sort_target).is_ok();
             require(is_known, Error::InvalidSortOption)
         }
         Operation::RequestPut(put) => {
@@ -52,12 +53,15 @@ fn check_operation(operation: &Operation, operations_max: usize) -> Result<(), E
         }
         Operation::RequestDeleteRange(delete) => require(!delete.key.is_empty(), Error::EmptyKey),
         Operation::RequestTxn(txn) => {
+            // A nested transaction gets only what the longest list of this one leaves of the limit.
             let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
             let nested_max = operations_max.checked_sub(longest).ok_or(Error::TooManyOperations)?;
             require(txn.compare.iter().all(|compare| !compare.key.is_empty()), Error::EmptyKey)?;
-            txn.success.iter().chain(&txn.failure).try_for_each(|operation| {
-                check_operation(operation.request.as_ref().ok_or(Error::KeyNotFound)?, nested_max)
-            })
+            for nested in txn.success.iter().chain(&txn.failure) {
+                let nested = nested.request.as_ref().ok_or(Error::KeyNotFound)?;
+                check_operation(nested, nested_max)?;
+            }
+            Ok(())
         }
     }
 }
@@ -70,6 +74,7 @@ struct Writes<'a> {
 }
 
 impl<'a> Writes<'a> {
+    /// Adds keys that are put. It fails if one of them is already put or deleted.
     fn add_puts(&mut self, mut keys: BTreeSet<&'a [u8]>) -> Result<(), Error> {
         // etcd does not treat a zero byte as an open end here, so such a delete conflicts with no put.
         let is_deleted = self.deletes.iter().any(|delete| match &*delete.range_end {
@@ -77,6 +82,8 @@ impl<'a> Writes<'a> {
             end => keys.range::<&[u8], _>(&*delete.key..).next().is_some_and(|key| *key < end),
         });
         require(!is_deleted && self.puts.is_disjoint(&keys), Error::DuplicateKey)?;
+
+        // Insert the smaller set into the larger one.
         if keys.len() > self.puts.len() {
             std::mem::swap(&mut keys, &mut self.puts);
         }
@@ -93,20 +100,25 @@ fn check_overlaps(branch: &[pb::RequestOp]) -> Result<Writes<'_>, Error> {
             writes.deletes.push(delete);
         }
     }
+
     for operation in operations(branch) {
         if let Operation::RequestTxn(txn) = operation {
-            let (mut success, failure) = (check_overlaps(&txn.success)?, check_overlaps(&txn.failure)?);
+            let mut success = check_overlaps(&txn.success)?;
+            let failure = check_overlaps(&txn.failure)?;
             // Only one of the two branches runs, so they may put the same key.
             success.puts.extend(failure.puts);
             writes.add_puts(success.puts)?;
             writes.deletes.extend(success.deletes.into_iter().chain(failure.deletes));
         }
     }
+
     let mut puts = BTreeSet::new();
     for operation in operations(branch) {
         if let Operation::RequestPut(put) = operation {
-            require(puts.insert(&*put.key), Error::DuplicateKey)?;
+            let is_new = puts.insert(&*put.key);
+            require(is_new, Error::DuplicateKey)?;
         }
     }
-    writes.add_puts(puts).map(|()| writes)
+    writes.add_puts(puts)?;
+    Ok(writes)
 }

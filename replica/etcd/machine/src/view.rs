@@ -117,24 +117,29 @@ impl<'a> View<'a> {
 
     /// Returns the key and value that an event has stored. For a delete, only the key and `mod_revision` are set.
     pub fn key_value(self, event: &StoredEvent<'_>) -> pb::KeyValue {
-        let overflow = event.may_overflow().then(|| self.get(&event.meta.position.key(OVERFLOW))).flatten();
+        let overflow = if event.may_overflow() { self.get(&event.meta.position.key(OVERFLOW)) } else { None };
         let value = match overflow {
             Some(rest) => [event.inline_value(), &rest].concat().into(),
             None => event.entry.slice_ref(event.inline_value()),
         };
-        pb::KeyValue { value, ..without_value(event.entry.slice_ref(event.key()), &event.meta) }
+        let key = event.entry.slice_ref(event.key());
+        pb::KeyValue { value, ..without_value(key, &event.meta) }
     }
 
     /// Returns what an event's key held before the event's revision, which is a watch's `prev_kv`.
     pub fn previous(self, event: &StoredEvent<'_>) -> Option<pb::KeyValue> {
-        let mut budget = Budget { entries: u64::MAX, bytes: 0 };
-        let previous = self.resolve(event.meta, Position::first(event.meta.position.revision), &mut budget).ok()??;
+        let mut unlimited = Budget { entries: u64::MAX, bytes: 0 };
+        let start_of_revision = Position::first(event.meta.position.revision);
+        let previous = self.resolve(event.meta, start_of_revision, &mut unlimited).ok()??;
         self.load(&previous)
     }
 
     /// Returns what an event's key held just before the event, which is a write's `prev_kv`.
     pub(crate) fn replaced_by(self, event: &StoredEvent<'_>) -> Option<pb::KeyValue> {
-        let previous = self.event(event.meta.previous).filter(|previous| !previous.meta.is_delete())?;
+        let previous = self.event(event.meta.previous)?;
+        if previous.meta.is_delete() {
+            return None;
+        }
         Some(self.key_value(&previous))
     }
 
@@ -151,16 +156,24 @@ impl<'a> View<'a> {
         before: Position,
         budget: &'b mut Budget,
     ) -> impl Iterator<Item = Result<(Key<'a>, Meta), Error>> + use<'a, 'b> {
+        // A single key takes a lookup and a range takes a scan. Chaining the two gives one type of iterator.
         let (single, several) = match range.end {
             [] => (self.get(&layout::key_entry(range.key)).map(|entry| (range.key.into(), entry)), None),
             [0] => (None, Some(self.scan(&layout::key_entry(range.key), &[KEY + 1]))),
             end => (None, Some(self.scan(&layout::key_entry(range.key), &layout::key_entry(end)))),
         };
-        let entries = single.into_iter().chain(several.into_iter().flatten().map(|(key, entry)| (key.skip(1), entry)));
+        // The keys of a scan start with the byte of their table.
+        let scanned = several.into_iter().flatten().map(|(key, entry)| (key.skip(1), entry));
+        let entries = single.into_iter().chain(scanned);
+
         entries.filter_map(move |(key, entry)| {
             let newest = Meta::read(&mut &**entry)?;
-            let meta = budget.examine().and_then(|()| self.resolve(newest, before, budget));
-            Some(meta.transpose()?.map(|meta| (key, meta)))
+            let resolved = budget.examine().and_then(|()| self.resolve(newest, before, budget));
+            match resolved {
+                Ok(Some(meta)) => Some(Ok((key, meta))),
+                Ok(None) => None,
+                Err(error) => Some(Err(error)),
+            }
         })
     }
 
@@ -171,7 +184,8 @@ impl<'a> View<'a> {
 
     /// Returns the number of leases.
     pub fn lease_count(self) -> u32 {
-        self.get(&[layout::LEASE_COUNT]).and_then(|count| count.first_chunk().copied()).map_or(0, u32::from_be_bytes)
+        let Some(count) = self.get(&[layout::LEASE_COUNT]) else { return 0 };
+        count.first_chunk().copied().map_or(0, u32::from_be_bytes)
     }
 
     /// Iterates over the ids of all leases.
@@ -181,6 +195,7 @@ impl<'a> View<'a> {
 
     /// Iterates over the ids of the leases that have keys. That includes one that has ended and expires in parts.
     pub fn leases_with_keys(self) -> impl Iterator<Item = i64> + use<'a> {
+        // One seek for each lease skips its other keys. The entries are in the order of the ids as unsigned numbers.
         let first_from = move |id: u64| {
             let (key, _) = self.scan(&layout::lease_entry(ATTACHED, id.cast_signed()), &[ATTACHED + 1]).next()?;
             Some(u64::from_be_bytes(*key[1..].first_chunk()?))
@@ -212,12 +227,13 @@ impl<'a> View<'a> {
     fn resolve(self, mut meta: Meta, before: Position, budget: &mut Budget) -> Result<Option<Meta>, Error> {
         while meta.position >= before {
             budget.examine()?;
+            // The shortcut is safe only if it is itself too new. Otherwise it could skip the wanted event.
             let earlier = if meta.shortcut >= before { meta.shortcut } else { meta.previous };
             // Compaction removes a delete without changing the link to it.
             let Some(event) = self.event(earlier) else { return Ok(None) };
             meta = event.meta;
         }
-        Ok(Some(meta).filter(|meta| !meta.is_delete()))
+        if meta.is_delete() { Ok(None) } else { Ok(Some(meta)) }
     }
 
     pub(crate) fn get(self, key: &[u8]) -> Option<Stored<'a>> {
@@ -227,12 +243,14 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Iterates over the entries of the store from `start` up to, but not including, `end`.
     pub(crate) fn scan(self, start: &[u8], end: &[u8]) -> Entries<'a> {
-        let bounds = (Bound::Included(start), Bound::Excluded(end));
+        if start >= end {
+            return Box::new(std::iter::empty());
+        }
         match self {
-            _ if start >= end => Box::new(std::iter::empty()),
-            View::Live(store) => Box::new(store.range(bounds.0, bounds.1)),
-            View::Frozen(store) => Box::new(store.range(bounds.0, bounds.1)),
+            View::Live(store) => Box::new(store.range(Bound::Included(start), Bound::Excluded(end))),
+            View::Frozen(store) => Box::new(store.range(Bound::Included(start), Bound::Excluded(end))),
         }
     }
 }

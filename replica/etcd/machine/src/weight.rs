@@ -27,10 +27,22 @@ const DELETE: u32 = 3;
 const DELETE_FIELDS: [u32; 2] = [1, 2];
 const COMPARE_FIELDS: [u32; 2] = [3, 64];
 
-pub(crate) fn is_slow(mut requests: Inputs<'_, '_>, timers: TimerNames<'_, '_>, view: View<'_>) -> bool {
+/// Returns whether the requests and timers of a block would visit too many keys for the consensus thread.
+pub(crate) fn is_slow(requests: Inputs<'_, '_>, timers: TimerNames<'_, '_>, view: View<'_>) -> bool {
     let mut count = Count { view, left: Budget { entries: INLINE_KEYS_MAX, bytes: 0 } };
-    (&mut requests).try_for_each(|request| count.request(Guard::split(request).1)).is_none()
-        || timers.filter_map(|name| lease::of_timer(&name)).try_for_each(|id| count.lease(id)).is_none()
+    for request in requests {
+        let (_, request) = Guard::split(request);
+        if count.request(request).is_none() {
+            return true;
+        }
+    }
+    for name in timers {
+        let Some(id) = lease::of_timer(&name) else { continue };
+        if count.lease(id).is_none() {
+            return true;
+        }
+    }
+    false
 }
 
 /// Each method returns `None` once there are too many keys.
@@ -53,38 +65,65 @@ impl Count<'_> {
     }
 
     fn operation(&mut self, operation: &[u8], depth: usize) -> Option<()> {
-        messages(operation).try_for_each(|(kind, message)| match kind {
-            PUT => self.put(message),
-            DELETE => self.range(message, DELETE_FIELDS),
-            NESTED if depth <= TXN_DEPTH_MAX => messages(message).try_for_each(|(field, part)| {
-                // Each nested transaction is compared with the deletes around it.
-                self.add((depth > 0).into())?;
-                if field == COMPARE { self.range(part, COMPARE_FIELDS) } else { self.operation(part, depth + 1) }
-            }),
-            _ => Some(()),
-        })
+        for (kind, message) in messages(operation) {
+            match kind {
+                PUT => self.put(message)?,
+                DELETE => self.range(message, DELETE_FIELDS)?,
+                NESTED if depth <= TXN_DEPTH_MAX => self.txn(message, depth)?,
+                _ => {}
+            }
+        }
+        Some(())
     }
 
-    fn range(&mut self, message: &[u8], [key, end]: [u32; 2]) -> Option<()> {
+    fn txn(&mut self, txn: &[u8], depth: usize) -> Option<()> {
+        for (field, part) in messages(txn) {
+            // Each nested transaction is compared with the deletes around it.
+            if depth > 0 {
+                self.add(1)?;
+            }
+            if field == COMPARE {
+                self.range(part, COMPARE_FIELDS)?;
+            } else {
+                self.operation(part, depth + 1)?;
+            }
+        }
+        Some(())
+    }
+
+    /// Counts the keys of the range that two fields of a message give. A single key counts for nothing.
+    fn range(&mut self, message: &[u8], [key_field, end_field]: [u32; 2]) -> Option<()> {
+        // If a field is repeated, the decoder keeps the last one.
         let field = |wanted| messages(message).filter(|(field, _)| *field == wanted).last().map(|(_, bytes)| bytes);
-        let Some(end) = field(end) else { return Some(()) };
+        let Some(end) = field(end_field) else { return Some(()) };
         self.add(RANGE_KEYS)?;
-        let range = KeyRange { key: field(key).unwrap_or_default(), end };
-        self.view.keys(range, Position::first(i64::MAX), &mut self.left).try_for_each(|key| key.ok().map(drop))
+
+        // The iterator charges each key, and fails when none is left.
+        let range = KeyRange { key: field(key_field).unwrap_or_default(), end };
+        let fits = self.view.keys(range, Position::first(i64::MAX), &mut self.left).all(|found| found.is_ok());
+        fits.then_some(())
     }
 
     /// A put without a value may have `ignore_value`, and then copies the stored one.
     fn put(&mut self, message: &[u8]) -> Option<()> {
         let mut fields = messages(message).filter(|(_, bytes)| !bytes.is_empty());
-        let (Some((_, key)), None) = (fields.next(), fields.next()) else { return Some(()) };
+        let Some((_, key)) = fields.next() else { return Some(()) };
+        let has_value = fields.next().is_some();
+        if has_value {
+            return Some(());
+        }
         let kept = self.view.newest(key).and_then(|meta| self.view.load(&meta));
-        self.add(kept.map_or(0, |kept| kept.value.len() / BYTES_PER_KEY) as u64)
+        let kept_bytes = kept.map_or(0, |kept| kept.value.len());
+        self.add((kept_bytes / BYTES_PER_KEY) as u64)
     }
 
     fn lease(&mut self, id: i64) -> Option<()> {
-        // A lease that expires in parts has no entry.
-        let left = || self.view.attached(id).take(INLINE_KEYS_MAX as usize + 1).count() as u64;
-        self.add(self.view.lease(id).map_or_else(left, |lease| lease.keys))
+        let keys = match self.view.lease(id) {
+            Some(lease) => lease.keys,
+            // A lease that expires in parts has no entry.
+            None => self.view.attached(id).take(INLINE_KEYS_MAX as usize + 1).count() as u64,
+        };
+        self.add(keys)
     }
 
     fn add(&mut self, keys: u64) -> Option<()> {

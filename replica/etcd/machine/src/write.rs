@@ -23,6 +23,7 @@ pub(crate) struct Revision<'a> {
 }
 
 impl<'a> Revision<'a> {
+    /// Starts a request. `held_bytes` is the memory that the earlier requests of its block hold.
     pub fn begin(transaction: &'a mut Transaction, deletes_max: u64, held_bytes: u64) -> Self {
         let head = View::Live(transaction.store()).head();
         Revision { transaction, head, events: 0, deletes: 0, deletes_max, held_before: held_bytes, held_bytes }
@@ -32,48 +33,62 @@ impl<'a> Revision<'a> {
         View::Live(self.transaction.store())
     }
 
+    /// Appends the event of a put. With `ignore_lease` or `ignore_value`, the key keeps what it has.
     pub fn put(&mut self, put: &pb::PutRequest, budget: &mut Budget) -> Result<(), Failure> {
         let newest = self.view().newest(&put.key);
         let current = newest.filter(|meta| !meta.is_delete());
         let mut meta = Meta::after(newest.as_ref(), self.next_position());
         meta.create_revision = current.map_or(meta.position.revision, |current| current.create_revision);
         meta.version = current.map_or(0, |current| current.version) + 1;
-        // An earlier operation of the transaction may have deleted the key.
-        let kept = || current.ok_or(Error::KeyNotFound);
-        meta.lease = if put.ignore_lease { kept()?.lease } else { put.lease };
-        let kept_value = put.ignore_value.then(|| kept().map(|kept| self.view().load(&kept).unwrap_or_default().value));
-        let kept_value = kept_value.transpose()?;
-        if let Some(kept) = &kept_value {
-            budget.hold(kept.len()).map_err(|_| Error::TooManyKeys)?;
+
+        // The plan has found the key, but an earlier operation of the transaction may have deleted it.
+        let existing = || current.ok_or(Error::KeyNotFound);
+        meta.lease = if put.ignore_lease { existing()?.lease } else { put.lease };
+        let mut kept_value = None;
+        if put.ignore_value {
+            let value = self.view().load(&existing()?).unwrap_or_default().value;
+            budget.hold(value.len()).map_err(|_| Error::TooManyKeys)?;
             // The new event has a copy, and so has the write set.
-            let memory = 2 * kept.len() as u64;
+            let memory = 2 * value.len() as u64;
             self.check_own_memory(memory)?;
             self.check_block_memory(memory)?;
             self.held_bytes += memory;
+            kept_value = Some(value);
         }
-        self.move_key(&put.key, current.map_or(0, |current| current.lease), meta.lease)?;
+
+        let old_lease = current.map_or(0, |current| current.lease);
+        self.move_key(&put.key, old_lease, meta.lease)?;
         self.append(&put.key, &meta, kept_value.as_ref().unwrap_or(&put.value))
     }
 
     /// Deletes the keys of a range, and returns their number.
     pub fn delete_range(&mut self, range: KeyRange<'_>, budget: &mut Budget) -> Result<i64, Failure> {
-        let (mut keys, allowed, mut memory) = (Vec::new(), self.deletes_max - self.deletes, 0);
+        let deletes_left = self.deletes_max - self.deletes;
+        let mut keys = Vec::new();
+        let mut memory = 0;
         for found in self.view().keys(range, Position::first(i64::MAX), budget) {
-            let (key, meta) = found.ok().filter(|_| (keys.len() as u64) < allowed).ok_or(Error::TooManyKeys)?;
+            let (key, meta) = found.map_err(|_| Error::TooManyKeys)?;
+            if keys.len() as u64 >= deletes_left {
+                return Err(Error::TooManyKeys.into());
+            }
             memory += memory_of_delete(&key);
             self.check_own_memory(memory)?;
             keys.push((key.to_vec(), meta));
         }
         self.check_block_memory(memory)?;
+
         let count = keys.len() as i64;
-        keys.into_iter().try_for_each(|(key, current)| self.delete(&key, &current))?;
+        for (key, current) in keys {
+            self.delete(&key, &current)?;
+        }
         Ok(count)
     }
 
     /// Checks that this request may hold so many further bytes, if the block has no other such request.
     pub fn check_own_memory(&self, bytes: u64) -> Result<(), Error> {
-        let own = self.held_bytes - self.held_before + bytes;
-        if self.transaction.block_memory().is_some_and(|max| own > max) { Err(Error::WriteTooLarge) } else { Ok(()) }
+        let own_bytes = self.held_bytes - self.held_before + bytes;
+        let is_too_large = self.transaction.block_memory().is_some_and(|max| own_bytes > max);
+        if is_too_large { Err(Error::WriteTooLarge) } else { Ok(()) }
     }
 
     /// Checks that the block has so many bytes left.
@@ -87,7 +102,8 @@ impl<'a> Revision<'a> {
         self.held_bytes += memory_of_delete(key);
         self.deletes += 1;
         self.move_key(key, current.lease, 0)?;
-        self.append(key, &Meta::after(Some(current), self.next_position()), &[])
+        let meta = Meta::after(Some(current), self.next_position());
+        self.append(key, &meta, &[])
     }
 
     /// Stores the new revision if there were events, and returns the newest revision.
@@ -97,6 +113,7 @@ impl<'a> Revision<'a> {
         }
         let head = Head { revision: self.head.revision + 1, ..self.head };
         let encoded = head.encode();
+        // A snapshot with a head that does not decode could not be restored.
         Head::decode(&encoded).ok_or(Error::Inconsistent)?;
         self.transaction.put(&[HEAD], encoded)?;
         Ok(head.revision)
@@ -140,6 +157,8 @@ pub(crate) fn store_event(transaction: &mut Transaction, key: &[u8], meta: &Meta
     // A snapshot with such an entry could not be restored.
     Meta::read(&mut &*prefix).ok_or(Error::Inconsistent)?;
     transaction.put(&layout::key_entry(key), &prefix)?;
+
+    // The event starts with the same meta as the key's entry.
     layout::write_numbers(&mut prefix, [key.len() as u64]);
     transaction.put(&meta.position.key(EVENT), [&prefix, key, inline].concat())?;
     if !overflow.is_empty() {

@@ -76,8 +76,15 @@ pub(crate) fn apply(context: &Context, change: &Change, transaction: &mut Transa
     let mut after = Settings { revision: before.revision + 1, ..before };
     let protect_root = |is_root: bool| require(!(before.enabled && is_root), Error::InvalidAuthManagement);
     match change {
-        Change::Login(login) => return token::add(context, login, transaction).map(|()| None),
-        Change::Renew(renewal) => return token::renew(context, renewal, transaction).map(|live| Some(live.into())),
+        // Tokens leave the revision of the users and roles as it is.
+        Change::Login(login) => {
+            token::add(context, login, transaction)?;
+            return Ok(None);
+        }
+        Change::Renew(renewal) => {
+            let is_live = token::renew(context, renewal, transaction)?;
+            return Ok(Some(is_live.into()));
+        }
         Change::Enable(enabled) if *enabled == before.enabled => return Ok(None),
         Change::Enable(true) => {
             check_root(view)?;
@@ -91,7 +98,8 @@ pub(crate) fn apply(context: &Context, change: &Change, transaction: &mut Transa
         }
         Change::DeleteUser(name) => {
             protect_root(name == ROOT)?;
-            require(transaction.delete(&entry(USER, name.as_bytes()))?, Error::UserNotFound)?;
+            let existed = transaction.delete(&entry(USER, name.as_bytes()))?;
+            require(existed, Error::UserNotFound)?;
         }
         Change::SetPassword(User { name, password, .. }) => {
             let stored = find_user(view, name)?;
@@ -121,8 +129,11 @@ pub(crate) fn apply(context: &Context, change: &Change, transaction: &mut Transa
         Change::DeleteRole(name) => {
             protect_root(name == ROOT)?;
             let holders: Vec<StoredUser> = view.users().filter(|user| user.has_role(name)).collect();
-            require(transaction.delete(&entry(ROLE, name.as_bytes()))?, Error::RoleNotFound)?;
-            holders.into_iter().try_for_each(|holder| revoke_role(holder, name, transaction))?;
+            let existed = transaction.delete(&entry(ROLE, name.as_bytes()))?;
+            require(existed, Error::RoleNotFound)?;
+            for holder in holders {
+                revoke_role(holder, name, transaction)?;
+            }
         }
         Change::GrantPermission(request) => {
             let role = with_permission(view, request)?;
@@ -130,17 +141,20 @@ pub(crate) fn apply(context: &Context, change: &Change, transaction: &mut Transa
         }
         Change::RevokePermission(pb::AuthRoleRevokePermissionRequest { role, key, range_end }) => {
             let mut role = view.role(role.as_bytes()).ok_or(Error::RoleNotFound)?;
-            let revoked = role.key_permission.extract_if(.., |it| it.key == key && it.range_end == range_end).count();
+            let has_range = |permission: &mut Permission| permission.key == key && permission.range_end == range_end;
+            let revoked = role.key_permission.extract_if(.., has_range).count();
             require(revoked > 0, Error::PermissionNotGranted)?;
             store_role(transaction, &role)?;
         }
     }
-    after.store(transaction).map(|()| None)
+    after.store(transaction)?;
+    Ok(None)
 }
 
 /// Checks that the user root exists and has the role root.
 pub(super) fn check_root(view: View<'_>) -> Result<(), Error> {
-    require(view.user(ROOT.as_bytes()).ok_or(Error::NoRootUser)?.has_role(ROOT), Error::NoRootRole)
+    let root = view.user(ROOT.as_bytes()).ok_or(Error::NoRootUser)?;
+    require(root.has_role(ROOT), Error::NoRootRole)
 }
 
 fn find_user(view: View<'_>, name: impl AsRef<[u8]>) -> Result<StoredUser, Error> {
@@ -157,11 +171,15 @@ fn with_permission(view: View<'_>, request: &pb::AuthRoleGrantPermissionRequest)
     let granted @ Permission { key, range_end, .. } = request.perm.as_ref().ok_or(Error::PermissionNotGiven)?;
     require(covers_keys(granted), Error::InvalidAuthManagement)?;
     let mut role = view.role(request.name.as_bytes()).ok_or(Error::RoleNotFound)?;
+
     let permissions = &mut role.key_permission;
-    let is_same = |it: &Permission| it.key == key && it.range_end == range_end;
-    let position = permissions.iter().position(is_same);
-    let position = position.unwrap_or_else(|| permissions.iter().take_while(|it| it.key <= key).count());
-    permissions.retain(|it| !is_same(it));
+    let has_same_range = |permission: &Permission| permission.key == key && permission.range_end == range_end;
+    let position = match permissions.iter().position(has_same_range) {
+        Some(replaced) => replaced,
+        // A new range goes in at its place in key order.
+        None => permissions.iter().take_while(|permission| permission.key <= key).count(),
+    };
+    permissions.retain(|permission| !has_same_range(permission));
     permissions.insert(position, granted.clone());
     Ok(role)
 }

@@ -58,8 +58,10 @@ impl Settings {
 
     /// Checks the guard of a request.
     pub(crate) fn admit(&self, guard: Guard) -> Result<(), Error> {
+        if !self.enabled || guard == self.guard() {
+            return Ok(());
+        }
         match guard {
-            _ if !self.enabled || guard == self.guard() => Ok(()),
             Guard(None) => Err(Error::UserEmpty),
             Guard(Some(_)) => Err(Error::AuthOldRevision),
         }
@@ -128,10 +130,14 @@ impl Accounts {
         if !enabled && users.is_empty() && roles.is_empty() {
             return Ok(());
         }
-        users.into_iter().try_for_each(|user| StoredUser { user, since: 0 }.store(transaction))?;
-        // Replicas before release 0.1.3 would let an empty key stand for the lowest one.
-        roles.iter_mut().for_each(|role| role.key_permission.retain(covers_keys));
-        roles.iter().try_for_each(|role| store_role(transaction, role))?;
+        for user in users {
+            StoredUser { user, since: 0 }.store(transaction)?;
+        }
+        for role in &mut roles {
+            // Replicas before release 0.1.3 would let an empty key stand for the lowest one.
+            role.key_permission.retain(covers_keys);
+            store_role(transaction, role)?;
+        }
         if enabled {
             change::check_root(View::Live(transaction.store()))?;
         }
@@ -168,14 +174,17 @@ impl<'a> View<'a> {
     /// Returns a copy of all users and roles.
     pub fn accounts(self) -> Accounts {
         let Settings { enabled, revision, .. } = self.auth();
-        Accounts { enabled, revision, users: self.users().map(|it| it.user).collect(), roles: self.roles().collect() }
+        let users = self.users().map(|stored| stored.user).collect();
+        let roles = self.roles().collect();
+        Accounts { enabled, revision, users, roles }
     }
 }
 
 /// Returns whether a permission is for any key. A grant refuses all others, but etcd 3.4 has stored them, and every
 /// release of etcd ignores them.
 pub fn covers_keys(Permission { key, range_end, .. }: &Permission) -> bool {
-    !key.is_empty() && (matches!(**range_end, [] | [0]) || key < range_end)
+    let is_single_or_open = matches!(**range_end, [] | [0]);
+    !key.is_empty() && (is_single_or_open || key < range_end)
 }
 
 fn entry(table: u8, name: &[u8]) -> Vec<u8> {
@@ -187,18 +196,23 @@ fn store_role(transaction: &mut Transaction, role: &Role) -> Result<(), Failure>
 }
 
 fn store_account(transaction: &mut Transaction, table: u8, name: &[u8], value: &[u8]) -> Result<(), Failure> {
-    match name.len() {
-        0 => Err(if table == USER { Error::UserEmpty } else { Error::RoleEmpty }.into()),
-        bytes if bytes > NAME_BYTES_MAX || value.len() > ACCOUNT_BYTES_MAX => Err(Error::AccountTooLarge.into()),
-        _ => transaction.put(&entry(table, name), value),
+    if name.is_empty() {
+        let error = if table == USER { Error::UserEmpty } else { Error::RoleEmpty };
+        return Err(error.into());
     }
+    if name.len() > NAME_BYTES_MAX || value.len() > ACCOUNT_BYTES_MAX {
+        return Err(Error::AccountTooLarge.into());
+    }
+    transaction.put(&entry(table, name), value)
 }
 
 /// Returns whether the machine could have written an entry of one of this module's tables.
 pub(crate) fn is_valid(table: u8, name: &[u8], value: &[u8]) -> bool {
     let fits = (1..=NAME_BYTES_MAX).contains(&name.len()) && value.len() <= ACCOUNT_BYTES_MAX;
     match table {
-        AUTH => name.is_empty() && Settings::decode(value).is_some_and(|it| it.revision <= 2 * REVISION_MAX),
+        AUTH => {
+            name.is_empty() && Settings::decode(value).is_some_and(|settings| settings.revision <= 2 * REVISION_MAX)
+        }
         USER => fits && StoredUser::decode(value).is_some_and(|stored| stored.user.name == name),
         ROLE => fits && Role::decode(value).is_ok_and(|role| role.name == name),
         TOKEN => name.len() == token::DIGEST_BYTES && Token::decode(value).is_some(),

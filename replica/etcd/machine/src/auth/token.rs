@@ -64,9 +64,15 @@ impl Token {
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (issued, rest) = bytes.split_first_chunk()?;
-        let (expires_ms, user) = rest.split_first_chunk().filter(|(_, user)| user.len() <= NAME_BYTES_MAX)?;
-        let [issued, expires_ms] = [*issued, *expires_ms].map(u64::from_be_bytes);
-        Some(Token { user: Bytes::copy_from_slice(user), issued, expires_ms })
+        let (expires_ms, user) = rest.split_first_chunk()?;
+        if user.len() > NAME_BYTES_MAX {
+            return None;
+        }
+        Some(Token {
+            user: Bytes::copy_from_slice(user),
+            issued: u64::from_be_bytes(*issued),
+            expires_ms: u64::from_be_bytes(*expires_ms),
+        })
     }
 }
 
@@ -77,21 +83,32 @@ impl View<'_> {
     }
 }
 
+/// Stores the token of a login, and removes expired tokens near it.
 pub(super) fn add(context: &Context, login: &Login, transaction: &mut Transaction) -> Result<(), Failure> {
-    let (view, now) = (View::Live(transaction.store()), context.log_time.as_millis());
-    let (settings, digest) = (view.auth(), &login.token.digest);
+    let view = View::Live(transaction.store());
+    let now = context.log_time.as_millis();
+    let settings = view.auth();
+    let digest = &login.token.digest;
     require(settings.enabled, Error::AuthNotEnabled)?;
-    require(view.user(&login.user).is_some_and(|user| user.since == login.since), Error::AuthFailed)?;
+    // The password may have changed since the replica checked it.
+    let has_same_password = view.user(&login.user).is_some_and(|user| user.since == login.since);
+    require(has_same_password, Error::AuthFailed)?;
     require(digest.len() == DIGEST_BYTES && view.token(digest).is_none(), Error::InvalidToken)?;
 
+    // Sample the tokens that follow the new one, and wrap around at the end of the table.
     let own = entry(TOKEN, digest);
     let neighbours = view.scan(&own, &[TOKEN + 1]).chain(view.scan(&[TOKEN], &own)).take(SAMPLE);
     let mut sample: Vec<(u64, Vec<u8>)> =
         neighbours.filter_map(|(key, token)| Some((Token::decode(&token)?.expires_ms, key.to_vec()))).collect();
     sample.sort();
     let expired = sample.partition_point(|(expires_ms, _)| *expires_ms <= now);
-    sample.truncate(expired.max((settings.tokens >= TOKENS_MAX).into()));
-    sample.iter().try_for_each(|(_, key)| transaction.delete(key).map(drop))?;
+    // A full table loses the sampled token that expires first, even if that one is still valid.
+    let is_full = settings.tokens >= TOKENS_MAX;
+    let removed = if is_full { expired.max(1) } else { expired };
+    sample.truncate(removed);
+    for (_, key) in &sample {
+        transaction.delete(key)?;
+    }
 
     let expires_ms = now.saturating_add(login.token.lifetime_ms);
     Token { user: login.user.clone(), issued: settings.revision, expires_ms }.store(digest, transaction)?;
@@ -101,12 +118,16 @@ pub(super) fn add(context: &Context, login: &Login, transaction: &mut Transactio
 
 /// Returns whether the token is still there. One that has expired is removed, so that it causes no further writes.
 pub(super) fn renew(context: &Context, renewal: &Renewal, transaction: &mut Transaction) -> Result<bool, Failure> {
-    let (view, now) = (View::Live(transaction.store()), context.log_time.as_millis());
-    let (settings, Some(token)) = (view.auth(), view.token(&renewal.digest)) else { return Ok(false) };
+    let view = View::Live(transaction.store());
+    let now = context.log_time.as_millis();
+    let settings = view.auth();
+    let Some(token) = view.token(&renewal.digest) else { return Ok(false) };
     if token.expires_ms <= now {
         transaction.delete(&entry(TOKEN, &renewal.digest))?;
-        return Settings { tokens: settings.tokens.saturating_sub(1), ..settings }.store(transaction).map(|()| false);
+        Settings { tokens: settings.tokens.saturating_sub(1), ..settings }.store(transaction)?;
+        return Ok(false);
     }
     let expires_ms = token.expires_ms.max(now.saturating_add(renewal.lifetime_ms));
-    Token { expires_ms, ..token }.store(&renewal.digest, transaction).map(|()| true)
+    Token { expires_ms, ..token }.store(&renewal.digest, transaction)?;
+    Ok(true)
 }

@@ -85,8 +85,10 @@ impl Loader {
     fn for_machine(name: &str, revision: i64) -> Result<Self, LoadError> {
         // Until the deletes of the revision itself are known, the intact history starts after it.
         let head = Head { revision, compacted: revision, retained: Position::after(revision), sweep_to: revision };
+        // Decoding checks the bounds of the revision.
         let head = Head::decode(&head.encode()).ok_or_else(|| LoadError::Invalid(format!("revision {revision}")))?;
-        let (genesis, machine) = (Genesis { machine: name.into(), ..Sandbox::genesis() }, Loading::default());
+        let genesis = Genesis { machine: name.into(), ..Sandbox::genesis() };
+        let machine = Loading::default();
         Ok(Loader {
             executor: Executor::with_machine(&genesis, Arc::new(machine.clone())),
             machine,
@@ -130,10 +132,11 @@ impl Loader {
         let revision = self.revision;
         let retained = Position::first(revision);
         self.push(Entry::Head(Head { revision, compacted: revision, retained, sweep_to: revision }))?;
-        keys.into_iter().try_for_each(|key| {
+        for key in keys {
             let meta = Meta::after(None, self.next_position(revision));
-            self.push(Entry::Key { key, meta, value: Bytes::new() })
-        })
+            self.push(Entry::Key { key, meta, value: Bytes::new() })?;
+        }
+        Ok(())
     }
 
     /// Adds the next key in key order. If its lease was not added, the key gets one with that id and the minimum TTL.
@@ -183,33 +186,43 @@ impl Loader {
 
     fn next_position(&mut self, revision: i64) -> Position {
         let events = self.events.entry(revision).or_default();
+        let index = *events;
         *events += 1;
-        Position { revision, index: *events - 1 }
+        Position { revision, index }
     }
 
     fn check(&self, kv: &pb::KeyValue) -> Result<(), LoadError> {
-        let (key, bytes) = (|| quote_key(&kv.key), kv.key.len() + kv.value.len());
+        let key = || quote_key(&kv.key);
+        if kv.key.len() > KEY_BYTES_MAX {
+            return Err(LoadError::KeyTooLarge { key: key(), bytes: kv.key.len() });
+        }
+        let bytes = kv.key.len() + kv.value.len();
+        if bytes > REQUEST_BYTES_MAX {
+            return Err(LoadError::ValueTooLarge { key: key(), bytes });
+        }
+        if kv.key <= self.last_key {
+            return Err(LoadError::Invalid(format!("the order of the key {}", key())));
+        }
         let is_possible = (1..=self.revision).contains(&kv.mod_revision)
             && (1..=kv.mod_revision).contains(&kv.create_revision)
             && (1..=self.revision).contains(&kv.version);
-        match kv.key.len() {
-            bytes if bytes > KEY_BYTES_MAX => Err(LoadError::KeyTooLarge { key: key(), bytes }),
-            _ if bytes > REQUEST_BYTES_MAX => Err(LoadError::ValueTooLarge { key: key(), bytes }),
-            _ if kv.key <= self.last_key => Err(LoadError::Invalid(format!("the order of the key {}", key()))),
-            _ if !is_possible => Err(LoadError::Invalid(format!("a revision or the version of the key {}", key()))),
-            _ => Ok(()),
+        if !is_possible {
+            return Err(LoadError::Invalid(format!("a revision or the version of the key {}", key())));
         }
+        Ok(())
     }
 
     fn push(&mut self, entry: Entry) -> Result<(), LoadError> {
         self.batch.push(entry);
-        if self.batch.len() >= BATCH_ENTRIES || self.batch_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
+        let is_full = self.batch.len() >= BATCH_ENTRIES || self.batch_bytes >= BATCH_BYTES;
+        if is_full { self.flush() } else { Ok(()) }
     }
 
     /// Hands the batch to the machine, and applies a block that makes it store the entries.
     fn flush(&mut self) -> Result<(), LoadError> {
         *self.machine.0.lock().unwrap_or_else(PoisonError::into_inner) = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
+
         let commands = [Command::Plain { body: Bytes::from_static(b"load") }.encode()];
         let header = BlockHeader {
             service: Sandbox::genesis().service,
@@ -223,12 +236,16 @@ impl Loader {
         };
         let block = Block::new(header, encode_body(&commands));
         let outcome = self.executor.apply(block.header(), block.hash(), &commands).outcomes.remove(0);
+
         let limit = match &outcome {
             Outcome::Replied { .. } => return Ok(()),
             Outcome::Failed { failure } => Error::of(failure),
             _ => None,
         };
-        Err(limit.map_or_else(|| LoadError::Invalid(format!("an entry ({outcome})")), LoadError::Limit))
+        match limit {
+            Some(error) => Err(LoadError::Limit(error)),
+            None => Err(LoadError::Invalid(format!("an entry ({outcome})"))),
+        }
     }
 }
 
@@ -262,7 +279,9 @@ impl Instance for Loading {
                 Entry::Head(head) => transaction.put(&[HEAD], head.encode())?,
                 Entry::Accounts(accounts) => accounts.load(transaction)?,
                 Entry::Lease { id, ttl, remaining } => {
-                    let renewed = context.clock.wrapping_sub((ttl - remaining).cast_unsigned() * 1_000_000);
+                    // Date the renewal back, so that only `remaining` seconds of the TTL are left.
+                    let elapsed_micros = (ttl - remaining).cast_unsigned() * 1_000_000;
+                    let renewed = context.clock.wrapping_sub(elapsed_micros);
                     lease::store(transaction, id, Lease { ttl, renewed, keys: 0 }, remaining)?;
                 }
                 Entry::Key { key, meta, value } => {

@@ -1,4 +1,16 @@
 //! The watches of one replica, and the window of recent events.
+//!
+//! For example, the window holds revisions 10 to 14, and one stream has three watches:
+//!
+//! ```text
+//! watch   cursor   is_current   what Hub::step does for it
+//! 0       8        true         nothing: no event since revision 8 was in its range
+//! 1       12       false        a Read of revisions 12 to 14 from the window
+//! 2       5        false        a Read from revision 5 on, from the store
+//! ```
+//!
+//! If the next page has an event for watch 0 at revision 16, its cursor jumps to 16 and it joins the watches that are
+//! behind.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -99,31 +111,43 @@ struct Stream<W> {
 impl<W> Stream<W> {
     /// Notes that a watch may have events in some revisions. Returns whether the stream must be woken.
     fn mark(&mut self, id: i64, first: i64, last: i64) -> bool {
-        let Some(watch) = self.watches.get_mut(&id).filter(|it| it.is_current && it.cursor <= last) else {
+        let Some(watch) = self.watches.get_mut(&id) else { return false };
+        if !watch.is_current || watch.cursor > last {
             return false;
-        };
-        (watch.cursor, watch.is_current) = (watch.cursor.max(first), false);
+        }
+        watch.cursor = watch.cursor.max(first);
+        watch.is_current = false;
         self.behind.push_back(id);
+        // A stream that already had a watch behind is at work, or waits for the next page.
         self.behind.len() == 1
     }
 
     /// Takes the first watch that needs a revision up to `limit`.
     fn take_behind(&mut self, limit: i64) -> Option<(i64, &Watch)> {
-        let place = self.behind.iter().position(|id| self.watches.get(id).is_some_and(|it| it.cursor <= limit))?;
+        let needs_revision = |id: &i64| self.watches.get(id).is_some_and(|watch| watch.cursor <= limit);
+        let place = self.behind.iter().position(needs_revision)?;
         let id = self.behind.remove(place)?;
         Some((id, self.watches.get(&id)?))
     }
 
+    /// Takes the next progress notification: the answer to a request if one is fixed, or else a periodic one at the
+    /// hub's `revision`. The caller must have served all events up to a fixed answer.
     fn take_progress(&mut self, revision: i64) -> Option<Step> {
-        if let Some(Progress::Fixed(revision)) = self.progress {
+        if let Some(Progress::Fixed(fixed)) = self.progress {
             self.progress = None;
-            if !self.watches.is_empty() && self.watches.values().all(|watch| watch.progress_min <= revision) {
-                return Some(Step::Progress { id: NO_WATCH, revision });
+            let suits_all_watches = self.watches.values().all(|watch| watch.progress_min <= fixed);
+            if !self.watches.is_empty() && suits_all_watches {
+                return Some(Step::Progress { id: NO_WATCH, revision: fixed });
             }
         }
+
         let is_idle = |watch: &Watch| watch.is_current && watch.is_quiet && watch.progress_min <= revision;
-        let id = std::iter::from_fn(|| self.due.pop()).find(|id| self.watches.get(id).is_some_and(is_idle))?;
-        Some(Step::Progress { id, revision })
+        while let Some(id) = self.due.pop() {
+            if self.watches.get(&id).is_some_and(is_idle) {
+                return Some(Step::Progress { id, revision });
+            }
+        }
+        None
     }
 }
 
@@ -141,16 +165,21 @@ struct Window {
 impl Window {
     fn restart(&mut self, next: Position) {
         self.pages.clear();
-        (self.bytes, self.first, self.next) = (0, next.revision, next);
+        self.bytes = 0;
+        self.first = next.revision;
+        self.next = next;
     }
 
     fn push(&mut self, page: Page) {
-        (self.bytes, self.next) = (self.bytes + page.bytes, page.next);
+        self.bytes += page.bytes;
+        self.next = page.next;
         self.pages.push_back(Arc::new(page));
         while self.bytes > self.bytes_max
             && let Some(oldest) = self.pages.pop_front()
         {
-            (self.bytes, self.first) = (self.bytes - oldest.bytes, last_begun(oldest.next) + 1);
+            self.bytes -= oldest.bytes;
+            // A revision that begins in the dropped page is incomplete, even if it continues in the next one.
+            self.first = last_begun(oldest.next) + 1;
         }
     }
 
@@ -159,6 +188,7 @@ impl Window {
         if revision < self.first {
             return Vec::new();
         }
+        // The revision begins in the page `start`, and ends in the page `completing`.
         let start = self.pages.partition_point(|page| last_begun(page.next) < revision);
         let completing = self.pages.partition_point(|page| page.next.revision <= revision);
         let end = (start + READ_PAGES).max(completing + 1).min(self.pages.len());
@@ -198,21 +228,29 @@ impl<W: Clone> Hub<W> {
 
     /// Returns the number of revisions by which the slowest watch is behind a store that is at `revision`.
     pub fn lag(&self, revision: i64) -> i64 {
-        let through = |watch: &Watch| (watch.cursor - 1).max(if watch.is_current { self.revision() } else { 0 });
+        let served_through = |watch: &Watch| {
+            // The cursor of a current watch is not updated, but the watch has all that the hub has read.
+            let read_by_hub = if watch.is_current { self.revision() } else { 0 };
+            (watch.cursor - 1).max(read_by_hub)
+        };
         let watches = self.streams.values().flat_map(|stream| stream.watches.values());
-        watches.map(through).min().map_or(0, |slowest| (revision - slowest).max(0))
+        let Some(slowest) = watches.map(served_through).min() else { return 0 };
+        (revision - slowest).max(0)
     }
 
     /// Returns the position of the next page, or `None` if there are no watches.
     pub fn wanted(&self) -> Option<Position> {
-        (!self.index.is_empty()).then_some(self.window.next)
+        if self.index.is_empty() { None } else { Some(self.window.next) }
     }
 
     /// Adds the page that [`Hub::wanted`] has asked for. Returns the streams to wake.
     pub fn append(&mut self, page: Page) -> Vec<W> {
-        if page.from != self.window.next || page.next == page.from {
+        let continues_window = page.from == self.window.next;
+        let is_empty = page.next == page.from;
+        if !continues_window || is_empty {
             return Vec::new();
         }
+
         let mut woken = std::mem::take(&mut self.waiting);
         if page.is_gap && !planted!("etcd-gap-ignored") {
             // Any watch may have missed events. Its read of the store finds out whether they still exist.
@@ -225,10 +263,11 @@ impl<W: Clone> Hub<W> {
             self.window.restart(page.next);
         } else {
             for (group, revisions) in self.index.matches(&page.records) {
-                for (stream, id) in group {
-                    let (first, last) = (*revisions.start(), *revisions.end());
-                    if self.streams.get_mut(stream).is_some_and(|stream| stream.mark(*id, first, last)) {
-                        woken.insert(*stream);
+                for (stream_id, id) in group {
+                    let Some(stream) = self.streams.get_mut(stream_id) else { continue };
+                    let must_wake = stream.mark(*id, *revisions.start(), *revisions.end());
+                    if must_wake {
+                        woken.insert(*stream_id);
                     }
                 }
             }
@@ -241,10 +280,15 @@ impl<W: Clone> Hub<W> {
     pub fn tick(&mut self) -> Vec<W> {
         for stream in self.streams.values_mut() {
             stream.due.clear();
-            for (id, watch) in stream.watches.iter_mut().rev().filter(|(_, watch)| watch.options.progress_notify) {
-                if std::mem::replace(&mut watch.is_quiet, true) {
+            // `due` is taken from its end, so the lowest id goes in last.
+            for (id, watch) in stream.watches.iter_mut().rev() {
+                if !watch.options.progress_notify {
+                    continue;
+                }
+                if watch.is_quiet {
                     stream.due.push(*id);
                 }
+                watch.is_quiet = true;
             }
         }
         self.streams.values().filter(|stream| !stream.due.is_empty()).map(|stream| stream.waker.clone()).collect()
@@ -252,9 +296,16 @@ impl<W: Clone> Hub<W> {
 
     /// Adds a stream.
     pub fn open(&mut self, waker: W) -> StreamId {
-        let (watches, behind, due) = Default::default();
         self.next_stream += 1;
-        let stream = Stream { waker, watches, next_id: 0, behind, due, progress: None, next_progress: None };
+        let stream = Stream {
+            waker,
+            watches: BTreeMap::new(),
+            next_id: 0,
+            behind: VecDeque::new(),
+            due: Vec::new(),
+            progress: None,
+            next_progress: None,
+        };
         self.streams.insert(self.next_stream, stream);
         self.next_stream
     }
@@ -262,7 +313,8 @@ impl<W: Clone> Hub<W> {
     /// Removes a stream and its watches.
     pub fn close(&mut self, stream: StreamId) {
         self.waiting.remove(&stream);
-        for (id, watch) in self.streams.remove(&stream).into_iter().flat_map(|stream| stream.watches) {
+        let Some(closed) = self.streams.remove(&stream) else { return };
+        for (id, watch) in closed.watches {
             self.index.remove(&watch.options.selector, (stream, id));
         }
     }
@@ -276,25 +328,30 @@ impl<W: Clone> Hub<W> {
         if options.selector.is_empty() {
             return Err("mvcc: watcher range is empty");
         }
+
         let mut id = options.id;
         if id == 0 {
             while stream.watches.contains_key(&stream.next_id) {
                 stream.next_id += 1;
             }
-            (id, stream.next_id) = (stream.next_id, stream.next_id + 1);
+            id = stream.next_id;
+            stream.next_id += 1;
         } else if stream.watches.contains_key(&id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream");
         }
+
         // The hub does not follow the store while there are no watches.
         if self.index.is_empty() && self.window.next < Position::after(revision) {
             self.window.restart(Position::after(revision));
         }
         self.index.insert(&options.selector, (stream_id, id));
+
         let (cursor, progress_min) = match options.start {
             0 => (revision + 1, revision),
             start => (start, start),
         };
         stream.watches.insert(id, Watch { options, cursor, is_current: true, progress_min, is_quiet: true });
+        // A watch that starts within what the hub has already read is behind at once.
         stream.mark(id, cursor, last_begun(self.window.next));
         Ok(id)
     }
@@ -313,9 +370,15 @@ impl<W: Clone> Hub<W> {
     /// Asks for a progress notification of at least `revision`. As in etcd, the request is dropped if a watch of the
     /// stream is far behind or starts later.
     pub fn request_progress(&mut self, stream: StreamId, revision: i64) {
-        if let Some(stream) = self.streams.get_mut(&stream).filter(|stream| !stream.watches.is_empty()) {
-            stream.next_progress = stream.progress.map(|_| revision);
-            stream.progress.get_or_insert(Progress::Requested(revision));
+        let Some(stream) = self.streams.get_mut(&stream) else { return };
+        if stream.watches.is_empty() {
+            return;
+        }
+        if stream.progress.is_some() {
+            stream.next_progress = Some(revision);
+        } else {
+            stream.progress = Some(Progress::Requested(revision));
+            stream.next_progress = None;
         }
     }
 
@@ -323,36 +386,54 @@ impl<W: Clone> Hub<W> {
     pub fn step(&mut self, stream_id: StreamId) -> Option<Step> {
         let revision = self.revision();
         let stream = self.streams.get_mut(&stream_id)?;
+
+        // Once the hub has read the revision of a progress request, the request gets its answer or is dropped.
         if stream.progress.is_none() {
             stream.progress = stream.next_progress.take().map(Progress::Requested);
         }
         if matches!(stream.progress, Some(Progress::Requested(requested)) if requested <= revision) {
-            let is_near = |watch: &Watch| watch.is_current || watch.cursor >= self.window.first;
-            stream.progress = stream.watches.values().all(is_near).then_some(Progress::Fixed(revision));
+            let is_in_window = |watch: &Watch| watch.is_current || watch.cursor >= self.window.first;
+            let can_answer = stream.watches.values().all(is_in_window);
+            stream.progress = if can_answer { Some(Progress::Fixed(revision)) } else { None };
         }
+
+        // The loop repeats only if a fixed answer is dropped, which releases the events that have waited for it.
         loop {
             let fixed = if let Some(Progress::Fixed(fixed)) = stream.progress { Some(fixed) } else { None };
             // A busy watch must not delay the periodic notifications of the others.
             let is_due = fixed.is_none() || planted!("etcd-progress-first");
-            if let Some(step) = is_due.then(|| stream.take_progress(revision)).flatten() {
+            if is_due && let Some(step) = stream.take_progress(revision) {
                 return Some(step);
             }
+
             let limit = fixed.unwrap_or(revision);
             if let Some((id, Watch { options, cursor, .. })) = stream.take_behind(limit) {
                 let pages = self.window.pages_from(*cursor);
                 let to = pages.last().map_or(limit, |page| limit.min(page.next.revision - 1));
-                let (selector, fragment) = (Arc::clone(&options.selector), options.fragment);
-                let read = Read { id, batch_bytes: BATCH_BYTES, selector, fragment, from: *cursor, to, pages };
+                let read = Read {
+                    id,
+                    batch_bytes: BATCH_BYTES,
+                    selector: Arc::clone(&options.selector),
+                    fragment: options.fragment,
+                    from: *cursor,
+                    to,
+                    pages,
+                };
                 return Some(Step::Read(read));
             }
+
             if fixed.is_none() {
                 break;
             }
+            // All events up to the fixed answer have been served, so it can follow them.
             if let Some(step) = stream.take_progress(revision) {
                 return Some(step);
             }
         }
-        if stream.progress.is_some() || stream.next_progress.is_some() || !stream.behind.is_empty() {
+
+        // What remains needs a revision that the hub has not read completely.
+        let needs_next_page = stream.progress.is_some() || stream.next_progress.is_some() || !stream.behind.is_empty();
+        if needs_next_page {
             self.waiting.insert(stream_id);
         }
         None
@@ -362,8 +443,12 @@ impl<W: Clone> Hub<W> {
     pub fn complete(&mut self, stream: StreamId, batch: &Batch) {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         let Some(watch) = stream.watches.get_mut(&batch.id) else { return };
-        (watch.cursor, watch.is_current) = (batch.through + 1, true);
-        watch.is_quiet &= batch.is_empty();
+        watch.cursor = batch.through + 1;
+        watch.is_current = true;
+        if !batch.is_empty() {
+            watch.is_quiet = false;
+        }
+        // The watch is behind again if the hub has read beyond the batch.
         stream.mark(batch.id, batch.through + 1, last_begun(self.window.next));
     }
 }

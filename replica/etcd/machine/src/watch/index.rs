@@ -2,6 +2,16 @@
 //!
 //! Equal ranges form a group. A group is stored under the prefix that all of its keys share, so a key needs one lookup
 //! for each prefix length that is in use.
+//!
+//! ```text
+//! range            stored under
+//! /a/ to /a0       "/a/"
+//! /b/1 to /b/5     "/b/"
+//! /a/x alone       "/a/x"
+//! /c to the end    ""
+//! ```
+//!
+//! Here the ranges use the lengths 0 and 3, so the key `/a/x` is looked up under "", under "/a/" and under itself.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
@@ -38,15 +48,21 @@ impl Index {
     }
 
     pub fn remove(&mut self, selector: &Selector, watch: (StreamId, i64)) {
-        let (prefix, range) = (selector.prefix(), (selector.key.clone(), selector.end.clone()));
+        let prefix = selector.prefix();
+        let range = (selector.key.clone(), selector.end.clone());
         let Some(groups) = self.groups.get_mut(&prefix) else { return };
-        if groups.get_mut(&range).is_some_and(|group| group.remove(&watch) && group.is_empty()) {
-            groups.remove(&range);
+        if let Some(group) = groups.get_mut(&range) {
+            let was_member = group.remove(&watch);
+            if was_member && group.is_empty() {
+                groups.remove(&range);
+            }
         }
         if groups.is_empty() {
             self.groups.remove(&prefix);
         }
-        if let Some(count) = self.lengths.get_mut(&prefix.len()).filter(|_| !selector.end.is_empty()) {
+
+        let is_counted = !selector.end.is_empty();
+        if is_counted && let Some(count) = self.lengths.get_mut(&prefix.len()) {
             *count -= 1;
             if *count == 0 {
                 self.lengths.remove(&prefix.len());
@@ -56,7 +72,9 @@ impl Index {
 
     /// Returns each group that has events among the records, with the revisions of its first and its last event.
     pub fn matches(&self, records: &[Record]) -> Vec<(&Group, RangeInclusive<i64>)> {
-        let (mut found, mut places) = (Vec::new(), HashMap::new());
+        let mut found = Vec::new();
+        // The index of each group in `found`, by the group's address.
+        let mut places = HashMap::new();
         for record in records {
             let revision = record.kv.mod_revision;
             for group in self.groups_of(&record.kv.key) {
@@ -64,12 +82,14 @@ impl Index {
                     found.push((group, revision..=revision));
                     found.len() - 1
                 });
-                found[place].1 = *found[place].1.start()..=revision;
+                let (_, revisions) = &mut found[place];
+                *revisions = *revisions.start()..=revision;
             }
         }
         found
     }
 
+    /// Iterates over the groups whose range contains a key.
     fn groups_of<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a Group> {
         let lengths = self.lengths.range(..key.len()).map(|(length, _)| *length).chain([key.len()]);
         let stored = lengths.filter_map(move |length| self.groups.get(&key[..length]));

@@ -31,5 +31,7 @@ pub const NO_WATCH: i64 = -1;
 
 /// Returns the lowest revision at which a new watch can start.
 pub fn oldest_revision(head: &Head) -> i64 {
-    head.compacted.max(head.retained.revision + i64::from(head.retained.index > 0))
+    // A revision that has lost its first events cannot be delivered.
+    let first_intact = if head.retained.index > 0 { head.retained.revision + 1 } else { head.retained.revision };
+    head.compacted.max(first_intact)
 }

@@ -37,8 +37,10 @@ impl Record {
 
     /// Returns the event as a field of a `WatchResponse`.
     pub fn encoded(&self, prev_kv: bool) -> &[u8] {
-        let previous = self.previous.as_ref().filter(|_| prev_kv);
-        self.encoded[usize::from(previous.is_some())].get_or_init(|| {
+        let previous = if prev_kv { self.previous.as_ref() } else { None };
+        let [without_previous, with_previous] = &self.encoded;
+        let encoding = if previous.is_some() { with_previous } else { without_previous };
+        encoding.get_or_init(|| {
             let kind = if self.is_delete() { EventType::Delete } else { EventType::Put };
             let event = pb::Event { r#type: kind.into(), kv: Some(self.kv.clone()), prev_kv: previous.cloned() };
             let mut out = Vec::with_capacity(prost::encoding::message::encoded_len(EVENTS_FIELD, &event));
@@ -70,14 +72,16 @@ impl Page {
     /// Reads a bounded number of events.
     pub fn read(view: View<'_>, from: Position) -> Self {
         let head = view.head();
-        let (next, is_gap) = (Position::after(head.revision).max(from), from < head.retained);
+        let next = Position::after(head.revision).max(from);
+        let is_gap = from < head.retained;
         let mut page = Page { from, next, records: Vec::new(), bytes: size_of::<Self>(), is_gap, is_last: true };
         if is_gap {
             return page;
         }
         for event in view.events(from) {
             if page.records.len() == PAGE_EVENTS || page.bytes >= PAGE_BYTES {
-                (page.next, page.is_last) = (event.meta.position, false);
+                page.next = event.meta.position;
+                page.is_last = false;
                 break;
             }
             let record = Record::load(view, &event, true);
@@ -96,5 +100,5 @@ impl Page {
 
 /// Returns the newest revision that has an event before a position.
 pub(super) fn last_begun(next: Position) -> i64 {
-    next.revision - i64::from(next.index == 0)
+    if next.index == 0 { next.revision - 1 } else { next.revision }
 }

@@ -44,10 +44,15 @@ impl Read {
     pub fn in_window(&self) -> Option<Batch> {
         let (first, rest) = self.pages.split_first()?;
         let skipped = first.records.partition_point(|record| record.kv.mod_revision < self.from);
-        let (mut batch, mut current) = (self.empty_batch(), self.from);
-        for record in first.records[skipped..].iter().chain(rest.iter().flat_map(|page| &page.records)) {
+        let records = first.records[skipped..].iter().chain(rest.iter().flat_map(|page| &page.records));
+
+        let mut batch = self.empty_batch();
+        let mut current = self.from;
+        for record in records {
             let revision = record.kv.mod_revision;
-            if revision > self.to || (revision > current && batch.events.len() >= self.batch_bytes) {
+            // A batch holds whole revisions, so even a full one ends only where the next revision starts.
+            let is_full = batch.events.len() >= self.batch_bytes;
+            if revision > self.to || (revision > current && is_full) {
                 batch.through = self.to.min(revision - 1);
                 break;
             }
@@ -64,11 +69,14 @@ impl Read {
     /// # Errors
     /// The events have been removed, or a revision exceeds the budget.
     pub fn in_store(&self, view: View<'_>, budget: &mut Budget) -> Result<Batch, ReadError> {
-        let (head, from) = (view.head(), Position::first(self.from));
+        let head = view.head();
+        let from = Position::first(self.from);
         if from < head.retained {
             return Err(ReadError::Compacted(oldest_revision(&head)));
         }
-        let (mut batch, mut current) = (self.empty_batch(), self.from);
+
+        let mut batch = self.empty_batch();
+        let mut current = self.from;
         // A replica that has replaced its state can be behind the hub.
         batch.through = self.to.min(head.revision).max(self.from - 1);
         for (examined, event) in view.events(from).enumerate() {
@@ -122,15 +130,19 @@ impl Batch {
 
     /// Returns the encoded responses. No other response of the stream may come between them.
     pub fn into_responses(self, header: Option<pb::ResponseHeader>) -> impl Iterator<Item = Bytes> {
-        let last = (!self.is_empty()).then_some((self.events, false));
-        self.fragments.into_iter().map(|events| (events, true)).chain(last).map(move |(events, fragment)| {
+        // Each response is a pair of its events and its flag `fragment`, which says that another follows.
+        let last = if self.is_empty() { None } else { Some((self.events, false)) };
+        let responses = self.fragments.into_iter().map(|events| (events, true)).chain(last);
+        responses.map(move |(events, fragment)| {
+            // The events are encoded fields of the response, so they can be appended to its other fields.
             let rest = pb::WatchResponse { header, watch_id: self.id, fragment, ..Default::default() };
             [rest.encode_to_vec(), events].concat().into()
         })
     }
 
     fn push(&mut self, event: &[u8]) {
-        if self.fragment && !self.is_empty() && self.events.len() + event.len() > REQUEST_BYTES_MAX {
+        let exceeds_response = !self.is_empty() && self.events.len() + event.len() > REQUEST_BYTES_MAX;
+        if self.fragment && exceeds_response {
             self.fragments.push(std::mem::take(&mut self.events));
         }
         self.events.extend_from_slice(event);

@@ -41,7 +41,8 @@ impl Selector {
     }
 
     pub(super) fn wants(&self, key: &[u8], is_delete: bool) -> bool {
-        (if is_delete { self.deletes } else { self.puts }) && self.range().contains(key)
+        let wants_kind = if is_delete { self.deletes } else { self.puts };
+        wants_kind && self.range().contains(key)
     }
 
     /// Returns whether the events of a revision carry the previous value. As in etcd, those of a compaction's own
@@ -52,10 +53,14 @@ impl Selector {
 
     /// Returns the bytes with which every key of the range starts.
     pub(super) fn prefix(&self) -> Bytes {
-        let common = self.key.iter().zip(&self.end).take_while(|(a, b)| a == b).count();
+        match *self.end {
+            [] => return self.key.clone(),
+            [0] => return Bytes::new(),
+            _ => {}
+        }
+        let common = self.key.iter().zip(&self.end).take_while(|(in_key, in_end)| in_key == in_end).count();
         match (&self.key[common..], &self.end[common..]) {
-            _ if self.end.is_empty() => self.key.clone(),
-            _ if *self.end == [0] => Bytes::new(),
+            // The end is excluded, so all keys from `ab` to `ac` also share the first byte that differs.
             ([first, ..], [last]) if first.checked_add(1) == Some(*last) => self.key.slice(..=common),
             _ => self.key.slice(..common),
         }
