@@ -77,26 +77,34 @@ impl EtcdApi {
 impl Call {
     /// Waits until this replica can serve a call. `request` is `None` for a stream.
     pub(super) async fn admit(&self, path: &str, request: Option<&Bytes>) -> Result<(), Status> {
-        let (api, ingress) = (&self.api, &self.api.ingress);
+        let api = &self.api;
+        let ingress = &api.ingress;
         if is_status(path) || (ingress.running().is_some() && !api.has_machine()) {
             return Ok(());
         }
+
         let is_starting = api.leadership.is_starting();
-        if let Some(summary) = api.summary().filter(|summary| !is_starting && summary.standing != Standing::Removed) {
+        if let Some(summary) = api.summary()
+            && !is_starting
+            && summary.standing != Standing::Removed
+        {
             // Streams and the calls with `hasleader` have their own rules for a lost leader.
             let has_own_rules = request.is_none() || (self.needs_leader && has_live_state(&summary));
             if has_own_rules || request.is_some_and(|request| is_local(path, request)) {
                 return Ok(());
             }
         }
-        if matches!(path.rsplit('/').next(), Some("Put" | "DeleteRange" | "Txn" | "LeaseGrant" | "LeaseRevoke")) {
+
+        let is_write =
+            matches!(path.rsplit('/').next(), Some("Put" | "DeleteRange" | "Txn" | "LeaseGrant" | "LeaseRevoke"));
+        if is_write {
             api.held_writes.inc();
         }
-        let is_final = ingress.settings.is_retired || ingress.running().is_some_and(Running::is_removed);
-        if api.has_machine() && !is_final && self.wait_until_serving(path, is_starting).await {
+        let will_never_serve = ingress.settings.is_retired || ingress.running().is_some_and(Running::is_removed);
+        if api.has_machine() && !will_never_serve && self.wait_until_serving(path, is_starting).await {
             return Ok(());
         }
-        Err(self.turn_away(path, is_starting))
+        Err(self.refusal(path, is_starting))
     }
 
     /// Returns false if the client should rather try another replica.
@@ -112,15 +120,22 @@ impl Call {
             (false, true) => self.timeout,
             (false, false) => START_WAIT_MAX.min(self.timeout),
         };
-        // The Go client always waits, or it would use up its attempts early in an outage of all replicas.
+
         let is_hopeless = |summary: &Summary| {
-            let is_cut_off = summary.is_cut_off && !(is_starting && ingress.uptime() < START_WAIT_MAX);
-            !is_repeated && (is_cut_off || summary.is_halted || !(is_starting || has_live_state(summary)))
+            // The Go client always waits, or it would use up its attempts early in an outage of all replicas.
+            if is_repeated {
+                return false;
+            }
+            let expects_peers = is_starting && ingress.uptime() < START_WAIT_MAX;
+            let is_cut_off = summary.is_cut_off && !expects_peers;
+            let has_lost_state = !is_starting && !has_live_state(summary);
+            is_cut_off || summary.is_halted || has_lost_state
         };
         let decided = async {
             ingress.started().await;
             let mut summaries = ingress.running()?.published.summary.clone();
-            summaries.wait_for(|summary| serves(summary) || is_hopeless(summary)).await.ok().map(|it| serves(&it))
+            let summary = summaries.wait_for(|summary| serves(summary) || is_hopeless(summary)).await.ok()?;
+            Some(serves(&summary))
         };
         tokio::select! {
             is_serving = decided => is_serving == Some(true),
@@ -129,22 +144,27 @@ impl Call {
         }
     }
 
-    fn turn_away(&self, path: &str, is_starting: bool) -> Status {
+    /// Returns the error for a call that is not admitted.
+    fn refusal(&self, path: &str, is_starting: bool) -> Status {
         // The Go client repeats these reads after any text, so they can name the cause.
         let is_read = matches!(path.rsplit('/').next(), Some("Range" | "MemberList" | "HashKV"));
         if self.is_go_client && !is_read && !is_stream(path) {
             return Status::unavailable(GO_NOT_SENT);
         }
-        let cause = match self.api.running() {
+
+        let running = match self.api.running() {
+            Ok(running) => running,
             Err(refusal) => return refusal,
-            Ok(running) if self.api.has_leader() && !running.published.summary.borrow().is_rebuilding => {
-                return Status::unavailable(
-                    "lockstep: this replica has no current state; retry, or try another replica",
-                );
-            }
-            Ok(_) if self.api.has_leader() => "",
-            Ok(_) if is_starting => ", and has found no leader since it started",
-            Ok(_) => return Error::NoLeader.into(),
+        };
+        if self.api.has_leader() && !running.published.summary.borrow().is_rebuilding {
+            return Status::unavailable("lockstep: this replica has no current state; retry, or try another replica");
+        }
+        let cause = if self.api.has_leader() {
+            ""
+        } else if is_starting {
+            ", and has found no leader since it started"
+        } else {
+            return Error::NoLeader.into();
         };
         Status::unavailable(format!(
             "lockstep: this replica is rebuilding its state{cause}; retry, or try another replica"

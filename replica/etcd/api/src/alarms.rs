@@ -31,8 +31,12 @@ impl Call {
             && request.alarm() != pb::AlarmType::Corrupt
             && is_full(&self.api.overview().await?.usage);
         let member_id = member_id(self.api.ingress.settings.replica);
-        let alarm = is_listed.then(|| pb::AlarmMember { member_id, alarm: pb::AlarmType::Nospace.into() });
-        Ok(pb::AlarmResponse { header: self.api.header(head.revision), alarms: Vec::from_iter(alarm) })
+        let alarms = if is_listed {
+            vec![pb::AlarmMember { member_id, alarm: pb::AlarmType::Nospace.into() }]
+        } else {
+            Vec::new()
+        };
+        Ok(pb::AlarmResponse { header: self.api.header(head.revision), alarms })
     }
 }
 

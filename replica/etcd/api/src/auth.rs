@@ -27,11 +27,11 @@ impl Call {
             "UserGet" => return Ok(encode(&self.user(decode(request)?).await?)),
             "RoleGet" => return Ok(encode(&self.role(decode(request)?).await?)),
             "UserList" => {
-                let (header, users) = self.names(|view| Box::new(view.users().map(|it| it.user.name))).await?;
+                let (header, users) = self.names(|view| Box::new(view.users().map(|stored| stored.user.name))).await?;
                 return Ok(encode(&pb::AuthUserListResponse { header, users }));
             }
             "RoleList" => {
-                let (header, roles) = self.names(|view| Box::new(view.roles().map(|it| it.name))).await?;
+                let (header, roles) = self.names(|view| Box::new(view.roles().map(|role| role.name))).await?;
                 return Ok(encode(&pb::AuthRoleListResponse { header, roles }));
             }
             "AuthEnable" => Change::Enable(true),
@@ -47,7 +47,8 @@ impl Call {
             "RoleRevokePermission" => Change::RevokePermission(decode(request)?),
             _ => return Err(refusal(path)),
         };
-        let receipt = self.write(self.authorize(&Request::Auth(Box::new(change))).await?).await?;
+        let body = self.authorize(&Request::Auth(Box::new(change))).await?;
+        let receipt = self.write(body).await?;
         // The responses to all changes consist of a header.
         Ok(encode(&pb::AuthEnableResponse { header: self.api.header(receipt.revision) }))
     }
@@ -55,8 +56,10 @@ impl Call {
     async fn authenticate(&self, request: pb::AuthenticateRequest) -> Result<pb::AuthenticateResponse, Status> {
         // Anybody can make this call wait, so it keeps only what counts. No user has the empty name.
         let name = if request.name.len() <= NAME_BYTES_MAX { request.name.clone() } else { String::new() };
-        let (key, password) = (Bytes::from(name.clone()), request.password.bytes().take(PASSWORD_BYTES_MAX).collect());
+        let key = Bytes::from(name.clone());
+        let password = request.password.bytes().take(PASSWORD_BYTES_MAX).collect();
         drop(request);
+
         let (_, (enabled, stored)) = self.look_up(move |view| (view.auth().enabled, view.user(&key))).await?;
         if !enabled {
             // etcd's clients recognize this error, and then go on without a token.
@@ -65,13 +68,16 @@ impl Call {
         if stored.as_ref().is_some_and(|stored| !stored.has_password()) {
             return Err(Status::unknown(NO_PASSWORD));
         }
+
         let hash = stored.as_ref().map(|stored| &*stored.user.password).unwrap_or_default();
-        let (true, Some(stored)) = (self.check_password(&name, password, hash).await?, stored) else {
+        let is_correct = self.check_password(&name, password, hash).await?;
+        let (true, Some(stored)) = (is_correct, stored) else {
             self.api.ingress.count_denial();
             // The log omits the name, which may be a password in the wrong field.
             tracing::debug!(address = ?self.account.address(), "a login failed");
             return Err(Error::AuthFailed.into());
         };
+
         let (token, receipt) = self.issue_token(stored).await?;
         Ok(pb::AuthenticateResponse { header: self.api.header(receipt.revision), token })
     }
@@ -85,7 +91,8 @@ impl Call {
         let name = request.name.clone();
         let (header, stored) = self.look_up(move |view| view.user(name.as_bytes())).await?;
         self.permit(|rights| rights.require_root_or(|caller| caller.name == request.name)).await?;
-        Ok(pb::AuthUserGetResponse { header, roles: stored.ok_or(Error::UserNotFound)?.user.roles })
+        let stored = stored.ok_or(Error::UserNotFound)?;
+        Ok(pb::AuthUserGetResponse { header, roles: stored.user.roles })
     }
 
     async fn role(&self, request: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse, Status> {
@@ -93,6 +100,7 @@ impl Call {
         let (header, role) = self.look_up(move |view| view.role(name.as_bytes())).await?;
         self.permit(|rights| rights.require_root_or(|caller| caller.roles.contains(&request.role))).await?;
         let mut perm = role.ok_or(Error::RoleNotFound)?.key_permission;
+        // The role root may do everything, whatever permissions are stored for it.
         if request.role == ROOT {
             let perm_type = permission::Type::Readwrite.into();
             perm = vec![Permission { perm_type, key: Bytes::new(), range_end: Bytes::from_static(&[0]) }];
@@ -107,10 +115,13 @@ impl Call {
     ) -> Result<(Option<pb::ResponseHeader>, Vec<String>), Status> {
         self.barrier().await?;
         let read = move |view: View<'_>, budget: &mut Budget| {
-            let copy = |name: Bytes| {
-                budget.hold(size_of::<String>() + name.len()).map(|()| String::from_utf8_lossy(&name).into_owned())
-            };
-            Ok((view.head().revision, list(view).map(copy).collect::<Result<_, _>>()?))
+            let revision = view.head().revision;
+            let mut names = Vec::new();
+            for name in list(view) {
+                budget.hold(size_of::<String>() + name.len())?;
+                names.push(String::from_utf8_lossy(&name).into_owned());
+            }
+            Ok((revision, names))
         };
         // The entries can be much larger than their names, so the core thread does not decode them.
         let (revision, names) = self.read_large(Default::default(), read).await??;
@@ -130,12 +141,15 @@ impl Call {
     }
 
     async fn new_user(&self, request: pb::AuthUserAddRequest) -> Result<User, Status> {
-        let (pb::AuthUserAddRequest { name, password, .. }, options) = (&request, request.options.unwrap_or_default());
-        let password = match &*request.hashed_password {
-            _ if options.no_password => Bytes::new(),
+        let options = request.options.unwrap_or_default();
+        let has_only_hash = request.password.is_empty() && !request.hashed_password.is_empty();
+        let password = if options.no_password {
+            Bytes::new()
+        } else if has_only_hash {
             // etcd ignores the hash, and gives such a user the empty password.
-            hash if password.is_empty() && !hash.is_empty() => decode_hash(hash)?,
-            _ => self.hash_password(name, password.clone()).await?,
+            decode_hash(&request.hashed_password)?
+        } else {
+            self.hash_password(&request.name, request.password.clone()).await?
         };
         Ok(User { name: request.name.into(), password, roles: Vec::new(), options: Some(options) })
     }

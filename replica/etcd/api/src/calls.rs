@@ -77,7 +77,8 @@ impl Method {
     pub fn observe_end(&self, code: Code, took: Duration) {
         self.handled[code as usize].fetch_add(1, Relaxed);
         let seconds = took.as_secs_f64();
-        self.buckets[BOUNDS.iter().take_while(|bound| **bound < seconds).count()].fetch_add(1, Relaxed);
+        let bucket = BOUNDS.iter().take_while(|bound| **bound < seconds).count();
+        self.buckets[bucket].fetch_add(1, Relaxed);
         self.micros.fetch_add(took.as_micros() as u64, Relaxed);
     }
 }
@@ -97,10 +98,12 @@ impl Calls {
         let [mut started, mut handled, mut received, mut sent, mut seconds]: [Rows; 5] = Default::default();
         let counter = |value: &AtomicU64| ConstCounter::new(value.load(Relaxed));
         for method in &self.0 {
-            // Most methods are never called, and would add a thousand series.
+            // Most methods are never called, and would add a thousand series. Such a method has only the code `OK`.
             let is_used = method.started.load(Relaxed) > 0;
-            for (code, count) in CODES.iter().zip(&method.handled).take(if is_used { CODES.len() } else { 1 }) {
-                handled.push([&[("grpc_code", (*code).to_owned())], &method.labels[..]].concat(), counter(count));
+            let shown_codes = if is_used { CODES.len() } else { 1 };
+            for (code, count) in CODES.iter().zip(&method.handled).take(shown_codes) {
+                let labels = [&[("grpc_code", (*code).to_owned())], &method.labels[..]].concat();
+                handled.push(labels, counter(count));
             }
             started.push(method.labels.clone(), counter(&method.started));
             if is_used {
@@ -114,10 +117,12 @@ impl Calls {
         registry.register("grpc_server_msg_received", "Messages received from etcd's clients", received);
         registry.register("grpc_server_msg_sent", "Messages sent to etcd's clients", sent);
         registry.register("grpc_server_handling_seconds", "Time from the start of a call to its end", seconds);
+
         let bytes = |flow: fn(&Method) -> &Flow| {
             ConstCounter::new(self.0.iter().map(|method| flow(method).bytes.load(Relaxed)).sum::<u64>())
         };
-        let (received, sent) = (bytes(|method| &method.received), bytes(|method| &method.sent));
+        let received = bytes(|method| &method.received);
+        let sent = bytes(|method| &method.sent);
         registry.register("etcd_network_client_grpc_received_bytes", "Bytes of messages from etcd's clients", received);
         registry.register("etcd_network_client_grpc_sent_bytes", "Bytes of messages to etcd's clients", sent);
     }
@@ -131,7 +136,8 @@ impl EncodeMetric for Durations {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         let buckets: Vec<_> = BOUNDS.into_iter().zip(self.0.buckets.iter().map(|count| count.load(Relaxed))).collect();
         let sum = Duration::from_micros(self.0.micros.load(Relaxed)).as_secs_f64();
-        encoder.encode_histogram::<NoLabelSet>(sum, buckets.iter().map(|(_, count)| count).sum(), &buckets, None)
+        let count = buckets.iter().map(|(_, count)| count).sum();
+        encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
     }
 
     fn metric_type(&self) -> MetricType {

@@ -20,15 +20,20 @@ impl Call {
         let all = self.api.overview().await?.members;
         let mut members = Vec::new();
         for member in &all {
-            let (id, address) = (member_id(member.replica), address_of(member, &all));
-            // A check of the cluster's health tries every URL, so a voter without one would pass it. No connection
-            // reaches port 0. etcd's clients do not adopt the URL of a member without a name.
-            let unreachable = member.votes.then(|| format!("{scheme}://0.0.0.0:0/unknown-address-of-{id:x}"));
+            let id = member_id(member.replica);
+            let address = address_of(member, &all);
+            let client_urls = match address {
+                Some(address) => vec![format!("{scheme}://{address}")],
+                // A check of the cluster's health tries every URL, so a voter without one would pass it. No connection
+                // reaches port 0. etcd's clients do not adopt the URL of a member without a name.
+                None if member.votes => vec![format!("{scheme}://0.0.0.0:0/unknown-address-of-{id:x}")],
+                None => Vec::new(),
+            };
             members.push(pb::Member {
                 id,
                 name: address.map(name).unwrap_or_default().to_owned(),
                 peer_ur_ls: member.peer_address.iter().map(|peer| format!("http://{peer}")).collect(),
-                client_ur_ls: Vec::from_iter(address.map(|address| format!("{scheme}://{address}")).or(unreachable)),
+                client_ur_ls: client_urls,
                 is_learner: !member.votes,
             });
         }
@@ -39,8 +44,13 @@ impl Call {
 
 /// Returns a member's client address, unless it is disconnected and another member now answers there.
 fn address_of<'a>(member: &'a Member, all: &[Member]) -> Option<&'a str> {
+    let address = member.client_address.as_deref()?;
+    let is_connected = member.peer_address.is_some();
     let has_taken_over = |other: &Member| other.peer_address.is_some() && other.client_address == member.client_address;
-    member.client_address.as_deref().filter(|_| member.peer_address.is_some() || !all.iter().any(has_taken_over))
+    if !is_connected && all.iter().any(has_taken_over) {
+        return None;
+    }
+    Some(address)
 }
 
 /// Returns the first label of a qualified host name, which is the pod's name, or else the whole address.

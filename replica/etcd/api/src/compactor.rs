@@ -60,6 +60,7 @@ impl Schedule {
         let (revision, least_gain) = match self.retention {
             Retention::Revisions(count) => (head.revision - i64::from(count), (count / PARTS).max(1)),
             Retention::Time(_) => {
+                // The sample from `PARTS` rounds ago is at least as old as the retention.
                 self.samples.push_back(head.revision);
                 if self.samples.len() <= PARTS as usize {
                     return None;
@@ -67,7 +68,8 @@ impl Schedule {
                 (self.samples.pop_front()?, 1)
             }
         };
-        (revision - head.compacted.max(1) >= i64::from(least_gain)).then_some(revision)
+        let gain = revision - head.compacted.max(1);
+        (gain >= i64::from(least_gain)).then_some(revision)
     }
 }
 

@@ -18,7 +18,8 @@ const MISSING_LEADER: &str = "\"leader\" field must be provided";
 
 impl Call {
     pub(super) async fn lock(&self, request: lock::LockRequest) -> Result<lock::LockResponse, Status> {
-        let place = self.wait_in(&Queue::named(&request.name)?, request.lease, Bytes::new()).await?;
+        let queue = Queue::named(&request.name)?;
+        let place = self.wait_in(&queue, request.lease, Bytes::new()).await?;
         let place = place.ok_or_else(|| Status::unknown(LOCK_EXPIRED))?;
         Ok(lock::LockResponse { header: place.header, key: place.key })
     }
@@ -32,7 +33,8 @@ impl Call {
         &self,
         election::CampaignRequest { name, lease, value }: election::CampaignRequest,
     ) -> Result<election::CampaignResponse, Status> {
-        let place = self.wait_in(&Queue::named(&name)?, lease, value).await?;
+        let queue = Queue::named(&name)?;
+        let place = self.wait_in(&queue, lease, value).await?;
         let place = place.ok_or_else(|| Status::unknown(NOT_LEADER))?;
         let leader = election::LeaderKey { name, key: place.key, rev: place.created, lease: place.lease };
         Ok(election::CampaignResponse { header: place.header, leader: Some(leader) })
@@ -69,7 +71,8 @@ impl Call {
             let queue = Queue::named(&decode::<election::LeaderRequest>(request?)?.name)?;
             let observer = Observer { call: self, queue, leader_events: None };
             Ok::<_, Status>(stream::try_unfold(observer, |mut observer| async move {
-                Ok::<_, Status>(Some((encode(&observer.next().await?), observer)))
+                let leader = observer.next().await?;
+                Ok::<_, Status>(Some((encode(&leader), observer)))
             }))
         };
         stream::once(responses).try_flatten().boxed()
@@ -94,17 +97,21 @@ struct Observer {
 }
 
 impl Observer {
+    /// Waits for the leader's next value, or for the next leader.
     async fn next(&mut self) -> Result<election::LeaderResponse, Status> {
         if let Some(events) = &mut self.leader_events
             && let Some(proclaimed) = next_put(&self.call, events).await?
         {
             return Ok(proclaimed);
         }
+
+        // No leader is known, or its key is gone.
         self.leader_events = None;
         loop {
             let mut leader = self.call.first_in(&self.queue).await?;
             if leader.kv.is_none() {
-                let (prefix, end) = (self.queue.prefix.clone(), self.queue.end.clone());
+                // The queue is empty, so the next key that is put leads.
+                let Queue { prefix, end } = self.queue.clone();
                 let mut events = self.call.events_after(leader.header, prefix, end).await?;
                 leader = next_put(&self.call, &mut events).await?.unwrap_or_default();
             }
@@ -118,6 +125,9 @@ impl Observer {
 
 /// Waits for the next event, and returns it if it is a put.
 async fn next_put(call: &Call, events: &mut Events) -> Result<Option<election::LeaderResponse>, Status> {
-    let kv = events.next().await?.filter(|event| event.r#type() == EventType::Put).and_then(|event| event.kv);
-    Ok(kv.map(|kv| election::LeaderResponse { header: call.api.header(kv.mod_revision), kv: Some(kv) }))
+    let Some(event) = events.next().await? else { return Ok(None) };
+    if event.r#type() != EventType::Put {
+        return Ok(None);
+    }
+    Ok(event.kv.map(|kv| election::LeaderResponse { header: call.api.header(kv.mod_revision), kv: Some(kv) }))
 }

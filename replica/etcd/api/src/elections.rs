@@ -17,10 +17,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Runs until the core thread stops.
 pub(super) async fn run(api: Arc<EtcdApi>) -> Option<()> {
     let call = Call::of_replica(&api);
-    let (mut status, mut announced) = (api.ingress.running()?.published.summary.clone(), None);
+    let mut summaries = api.ingress.running()?.published.summary.clone();
+    // The last view in which this replica has announced its election.
+    let mut announced = None;
     loop {
-        let leading =
-            status.wait_for(|it| it.role == RoleName::Leader && !it.is_rebuilding && Some(it.view) != announced);
+        let leading = summaries.wait_for(|summary| {
+            summary.role == RoleName::Leader && !summary.is_rebuilding && Some(summary.view) != announced
+        });
         let view = leading.await.ok()?.view;
         match announce(&call).await {
             Ok(()) => announced = Some(view),
@@ -37,8 +40,11 @@ async fn announce(call: &Call) -> Result<(), Status> {
             && state.feature_level() >= FeatureLevel::ETCD_TTL_RESTART
             && !state.import_state().is_running()
     };
-    if call.api.ingress.inspect(is_needed).await?.ok_or_else(|| Status::unavailable("the state is being rebuilt"))? {
-        call.commit(call.api.own(&Request::Elected)?).await?;
+    let inspected = call.api.ingress.inspect(is_needed).await?;
+    let must_write = inspected.ok_or_else(|| Status::unavailable("the state is being rebuilt"))?;
+    if must_write {
+        let body = call.api.own(&Request::Elected)?;
+        call.commit(body).await?;
     }
     Ok(())
 }

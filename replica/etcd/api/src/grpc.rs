@@ -28,7 +28,8 @@ impl EtcdApi {
         account: &Account,
     ) -> BoxFuture<'static, Result<Response<Body>, Status>> {
         let mut tally = Tally::start(self, request.uri.path(), &request.headers);
-        let (call, uri) = (Call::new(self, &request.headers, &request.extensions, account), request.uri);
+        let call = Call::new(self, &request.headers, &request.extensions, account);
+        let uri = request.uri;
         if is_stream(uri.path()) {
             return Box::pin(serve_stream(call, tally, uri, requests));
         }
@@ -39,8 +40,9 @@ impl EtcdApi {
                 .await
                 .and_then(|message| message.ok_or_else(|| Status::internal("the call has no request message")))
                 .inspect_err(|status| tally.fail(status))?;
-            let (message, _charge) = (message.bytes(), call.unless_waiting(message.charge));
-            let reply = call.unary(uri.path(), tally.request(message)).await;
+            let bytes = message.bytes();
+            let _charge = call.unless_waiting(message.charge);
+            let reply = call.unary(uri.path(), tally.request(bytes)).await;
             let Reply { first, rest } = tally.reply(reply)?;
             Ok(match rest {
                 None => encoded_response(stream::iter([Ok(first)]).boxed()),
@@ -54,7 +56,8 @@ async fn serve_stream(call: Call, tally: Tally, uri: Uri, requests: Messages) ->
     let requests = stream::try_unfold(requests, |mut requests| async move {
         Ok(requests.next().await?.map(|message| (message.bytes(), requests)))
     });
-    let mut response = encoded_response(tally.stream(call, uri.path(), requests.boxed()).await?);
+    let responses = tally.stream(call, uri.path(), requests.boxed()).await?;
+    let mut response = encoded_response(responses);
     if uri.path() == "/etcdserverpb.Watch/Watch" {
         response.extensions_mut().insert(Resumable);
     }

@@ -46,23 +46,30 @@ impl Credential {
     }
 }
 
-/// The permissions of recent callers, and their size.
+/// The permissions of recent callers. A full cache starts again empty.
 #[derive(Default)]
-pub(super) struct PermissionCache(Mutex<(HashMap<Bytes, Arc<Permissions>>, usize)>);
+pub(super) struct PermissionCache(Mutex<CachedPermissions>);
+
+#[derive(Default)]
+struct CachedPermissions {
+    by_user: HashMap<Bytes, Arc<Permissions>>,
+    /// The size of all that have been inserted, including those that have been replaced.
+    bytes: usize,
+}
 
 impl PermissionCache {
     fn get(&self, name: &[u8], revision: u64) -> Option<Arc<Permissions>> {
         let cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        cache.0.get(name).filter(|cached| cached.revision >= revision).cloned()
+        cache.by_user.get(name).filter(|cached| cached.revision >= revision).cloned()
     }
 
     fn insert(&self, permissions: &Arc<Permissions>, bytes: usize) {
         let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if cache.1 > CACHE_BYTES_MAX {
-            *cache = Default::default();
+        if cache.bytes > CACHE_BYTES_MAX {
+            *cache = CachedPermissions::default();
         }
-        cache.0.insert(permissions.name.clone(), Arc::clone(permissions));
-        cache.1 += size_of::<Permissions>() + permissions.name.len() + bytes;
+        cache.by_user.insert(permissions.name.clone(), Arc::clone(permissions));
+        cache.bytes += size_of::<Permissions>() + permissions.name.len() + bytes;
     }
 }
 
@@ -94,7 +101,9 @@ impl Call {
             return self.authorize_operation(operation).await;
         }
         let body = self.permit(|rights| rights.authorize(request)).await?;
-        if let (true, Request::Revoke { id } | Request::KeepAlive { id }) = (body.is_limited, request) {
+        if body.is_limited
+            && let Request::Revoke { id } | Request::KeepAlive { id } = request
+        {
             Box::pin(self.check_leases(&[*id])).await?;
         }
         Ok(body)
@@ -103,7 +112,8 @@ impl Call {
     /// Authorizes a request against the newest users and roles.
     pub(super) async fn authorize_again(&self, body: &Authorized) -> Result<Authorized, Status> {
         self.catch_up().await?;
-        self.authorize(&body.request().ok_or_else(|| Status::internal("lockstep: malformed request"))?).await
+        let request = body.request().ok_or_else(|| Status::internal("lockstep: malformed request"))?;
+        self.authorize(&request).await
     }
 
     /// Runs a check with the caller's rights. Unless its result is for the machine, call this after reading the state
@@ -119,6 +129,7 @@ impl Call {
         Rights { ingress: &self.api.ingress, access: &self.access, user, guard, is_final: true }
     }
 
+    /// Runs a check while authentication is enabled. After a denial, it catches up and checks once more.
     async fn permit_user<T>(&self, check: impl Fn(&Rights<'_>) -> Result<T, Status>) -> Result<T, Status> {
         let denial = match self.rights().await.and_then(|rights| check(&Rights { is_final: false, ..rights })) {
             Err(status) if is_denial(&status) => status,
@@ -131,11 +142,16 @@ impl Call {
         }
     }
 
+    /// Identifies the caller. In order, it tries a login's token, an admin of the service, and the name in the client's
+    /// certificate.
     async fn rights(&self) -> Result<Rights<'_>, Status> {
         let settings = self.api.auth();
         let rights = |user, guard| self.rights_as(user, guard);
+        if !settings.enabled {
+            return Ok(rights(User::Unrestricted, settings.guard()));
+        }
+
         let (name, issued) = match &self.credential {
-            _ if !settings.enabled => return Ok(rights(User::Unrestricted, settings.guard())),
             Some(credential) if tokens::is_token(credential.text()) => {
                 let token = self.accept(credential).await?;
                 (&token.user, Some(token.issued))
@@ -148,7 +164,11 @@ impl Call {
             },
         };
         let permissions = self.permissions(name, settings.revision).await?;
-        if issued.is_some_and(|issued| permissions.since.is_none_or(|since| issued < since)) {
+
+        // A token ends with its user, and with the password for which it was issued.
+        if let Some(issued) = issued
+            && permissions.since.is_none_or(|since| issued < since)
+        {
             return Err(Error::InvalidToken.into());
         }
         let guard = Guard(Some(permissions.revision));
@@ -163,10 +183,12 @@ impl Call {
         }
     }
 
+    /// Returns the token of a credential. Once the call has had it accepted, it may have expired since.
     async fn accept<'a>(&self, credential: &'a Credential) -> Result<&'a Token, Status> {
-        let token = self.find_token(credential.text()).await?;
-        let accepted = token.map(|token| credential.accepted.get_or_init(|| token));
-        Ok(accepted.or_else(|| credential.accepted.get()).ok_or(Error::InvalidToken)?)
+        if let Some(token) = self.find_token(credential.text()).await? {
+            return Ok(credential.accepted.get_or_init(|| token));
+        }
+        Ok(credential.accepted.get().ok_or(Error::InvalidToken)?)
     }
 
     /// Returns the permissions of a user at this revision of the users and roles, or at a later one.

@@ -34,13 +34,18 @@ impl KeyCount {
         // The thread keeps the lock even if the scrape gives up.
         let count = move || {
             let view = View::Frozen(&store);
-            let version = (view.head().revision, store.entries());
+            let revision = view.head().revision;
+            let version = (revision, store.entries());
             let started = Instant::now();
-            if let Some(last) = last.filter(|last| last.version == version || started < last.kept_until) {
+            if let Some(last) = *last
+                && (last.version == version || started < last.kept_until)
+            {
                 return last.keys;
             }
-            let (all, mut budget) = (KeyRange { key: &[0], end: &[0] }, Budget { entries: u64::MAX, bytes: 0 });
-            let keys = view.keys(all, Position::after(version.0), &mut budget).count() as u64;
+
+            let all = KeyRange { key: &[0], end: &[0] };
+            let mut unlimited = Budget { entries: u64::MAX, bytes: 0 };
+            let keys = view.keys(all, Position::after(revision), &mut unlimited).count() as u64;
             let kept_until = Instant::now() + started.elapsed().saturating_sub(QUICK_SCAN) * PAUSE_FACTOR;
             *last = Some(Counted { version, keys, kept_until });
             keys

@@ -39,18 +39,25 @@ impl Call {
             let receipt = self.write(body).await?;
             self.render(operation, receipt).await?
         };
-        if let Ok(header) = response.as_mut().map(lockstep_etcd::header_of) {
-            *header = self.api.header(header.map_or(0, |header| header.revision));
+        // So far, the header has only the revision.
+        if let Ok(response) = &mut response {
+            let header = lockstep_etcd::header_of(response);
+            let revision = header.map_or(0, |header| header.revision);
+            *header = self.api.header(revision);
         }
         Ok(response)
     }
 
+    /// Compacts the history. With `physical`, it waits until this replica has removed the compacted events.
     pub(super) async fn compact(&self, request: pb::CompactionRequest) -> Result<pb::CompactionResponse, Status> {
-        let receipt = self.write(self.authorize(&Request::Compact { revision: request.revision }).await?).await?;
+        let body = self.authorize(&Request::Compact { revision: request.revision }).await?;
+        let receipt = self.write(body).await?;
+
         // A removal of any length may finish, as long as each of its steps comes in time.
-        let mut removed = None;
-        while request.physical && removed.is_none_or(|upto: Position| upto.revision < request.revision) {
-            removed = Some(self.until_head(|head| Some(head.retained) > removed).await?.retained);
+        let mut removed_up_to: Option<Position> = None;
+        while request.physical && removed_up_to.is_none_or(|position| position.revision < request.revision) {
+            let head = self.until_head(|head| Some(head.retained) > removed_up_to).await?;
+            removed_up_to = Some(head.retained);
         }
         Ok(pb::CompactionResponse { header: self.api.header(receipt.revision) })
     }
@@ -63,7 +70,8 @@ impl Call {
             if condition(&head) {
                 return Ok(head);
             }
-            if !self.api.applied(height.next(), deadline.saturating_duration_since(Instant::now())).await {
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            if !self.api.applied(height.next(), time_left).await {
                 return Err(Error::Timeout.into());
             }
         }
@@ -97,14 +105,18 @@ impl Call {
     /// Repeats a request that has failed for lack of capacity or for its guard, if that can help.
     async fn write_again(&self, mut body: Authorized, mut error: Error) -> Result<Receipt, Status> {
         let deadline = Instant::now() + self.timeout / 2;
-        let (mut has_waited_for_compaction, mut has_reclaimed) = (false, false);
+        let mut has_waited_for_compaction = false;
+        let mut has_reclaimed = false;
         while Instant::now() < deadline {
             match error {
                 Error::TooManyRequests => sleep(BUSY_PAUSE).await,
+                // A full store gets two chances: the end of a removal that is under way, and then a reclaim.
                 Error::NoSpace if !has_reclaimed => {
                     let head = self.api.head().await?;
-                    let is_first = !std::mem::replace(&mut has_waited_for_compaction, true);
-                    let has_freed_space = if is_first && head.retained.revision < head.compacted {
+                    let is_removing = head.retained.revision < head.compacted;
+                    let should_wait = is_removing && !has_waited_for_compaction;
+                    has_waited_for_compaction = true;
+                    let has_freed_space = if should_wait {
                         self.until_head(|now| now.retained.revision >= head.compacted).await.is_ok()
                     } else {
                         has_reclaimed = true;
@@ -116,12 +128,16 @@ impl Call {
                 }
                 Error::AuthOldRevision | Error::UserEmpty => {
                     let again = self.authorize_again(&body).await?;
-                    if std::mem::replace(&mut body, again).guard() == body.guard() {
+                    // The machine would refuse the same guard again.
+                    let has_same_guard = again.guard() == body.guard();
+                    body = again;
+                    if has_same_guard {
                         break;
                     }
                 }
                 _ => break,
             }
+
             match self.write_once(body.clone(), self.timeout / 2).await? {
                 Ok(receipt) => return Ok(receipt),
                 Err(next) => error = next,
@@ -143,8 +159,11 @@ impl Call {
         if !self.scan(None, helps).await? {
             return Ok(false);
         }
-        self.write_once(self.authorize(&Request::Reclaim).await?, self.timeout / 2).await??;
-        self.until_head(|head| head.retained.revision > compacted).await.map(|_| true)
+
+        let reclaim = self.authorize(&Request::Reclaim).await?;
+        self.write_once(reclaim, self.timeout / 2).await??;
+        self.until_head(|head| head.retained.revision > compacted).await?;
+        Ok(true)
     }
 
     /// Submits a request. After the inner error, the request has not been executed and never will be.
@@ -171,22 +190,29 @@ impl Call {
         receipt: Receipt,
     ) -> Result<Result<Response, Box<LargeWrite>>, Status> {
         if !lockstep_etcd::needs_history(&operation, &receipt) {
-            return Ok(Ok(lockstep_etcd::render(None, &operation, &receipt, &mut { Budget::INLINE })?));
+            let mut budget = Budget::INLINE;
+            let response = lockstep_etcd::render(None, &operation, &receipt, &mut budget)?;
+            return Ok(Ok(response));
         }
         // This replica has fallen behind or lost its state. As in etcd, clients treat the outcome as unknown.
         if !self.api.applied(receipt.height, self.timeout).await {
             return Err(Error::Timeout.into());
         }
-        let (revision, write) = (receipt.revision, Arc::new((operation, receipt)));
+
+        let revision = receipt.revision;
+        let write = Arc::new((operation, receipt));
         let shared = Arc::clone(&write);
-        let render =
-            move |view: View<'_>, budget: &mut Budget| lockstep_etcd::render(Some(view), &shared.0, &shared.1, budget);
+        let render = move |view: View<'_>, budget: &mut Budget| {
+            let (operation, receipt) = &*shared;
+            lockstep_etcd::render(Some(view), operation, receipt, budget)
+        };
         let rendered = match Box::pin(self.read_small(render)).await {
             Ok(Ok(response)) => return Ok(Ok(response)),
             Ok(Err(Error::ResponseTooLarge)) => Box::pin(self.render_large(write)).await,
             Ok(Err(error)) => Err(error.into()),
             Err(status) => Err(status),
         };
+        // The write has taken effect, so no error may suggest that it has not.
         rendered.map_err(|cause| match cause.code() {
             Code::Unavailable => Error::Timeout.into(),
             _ => lost(revision, &cause),
@@ -200,16 +226,20 @@ impl Call {
         body: Authorized,
         bytes_max: usize,
     ) -> Result<Result<Response, Error>, Status> {
-        let (count, guard) = (self.api.pages.count(&operation), body.guard());
-        let needs_barrier = match is_serializable(&operation) {
-            true => false,
-            false if count.is_some() => true,
-            false => match self.query(body).await? {
+        let count = self.api.pages.count(&operation);
+        let guard = body.guard();
+        let needs_barrier = if is_serializable(&operation) {
+            false
+        } else if count.is_some() {
+            // The engine's query could not use the count.
+            true
+        } else {
+            match self.query(body).await? {
                 // The state is at least as new as that of this attempt.
                 Err(Error::ResponseTooLarge) => false,
                 Err(Error::AuthOldRevision | Error::UserEmpty) => true,
                 result => return Ok(result),
-            },
+            }
         };
         Box::pin(self.read_own_state(operation, guard, needs_barrier, count, bytes_max)).await
     }
@@ -226,6 +256,8 @@ impl Call {
         if needs_barrier {
             self.barrier().await?;
         }
+
+        // A page with a count goes to another thread at once, and so does a linearizable read: its query has failed.
         let mut result = Err(Error::ResponseTooLarge);
         if count.is_none() && is_serializable(&operation) {
             let operation = operation.clone();
@@ -235,6 +267,8 @@ impl Call {
         if matches!(result, Err(Error::ResponseTooLarge)) {
             result = Box::pin(self.read_frozen(operation.clone(), count, bytes_max)).await?;
         }
+
+        // The users or roles have changed since the read was authorized.
         if self.api.auth().guard() != guard {
             Box::pin(self.authorize_operation(&operation)).await?;
         }
@@ -245,13 +279,16 @@ impl Call {
     async fn query(&self, body: Authorized) -> Result<Result<Response, Error>, Status> {
         match self.api.requests.read(&self.account, body, self.timeout).await.map_err(refusal_status)? {
             lockstep_types::Outcome::Replied { reply } => {
-                decode::<pb::ResponseOp>(reply)?.response.map(Ok).ok_or_else(|| Status::internal("empty response"))
+                let decoded: pb::ResponseOp = decode(reply)?;
+                let response = decoded.response.ok_or_else(|| Status::internal("empty response"))?;
+                Ok(Ok(response))
             }
             lockstep_types::Outcome::Failed { failure } => error_of(&failure).map(Err),
             outcome => Err(Status::internal(format!("unexpected outcome: {outcome}"))),
         }
     }
 
+    /// Answers a read in another thread. For a range, it uses and updates the [`PageCounts`].
     async fn read_frozen(
         &self,
         operation: Operation,
@@ -266,12 +303,15 @@ impl Call {
             let allowed = Budget { bytes: budget.bytes.min(bytes_max), ..*budget };
             let (response, bytes) = measure(allowed, |allowed| lockstep_etcd::range(view, request, count, allowed));
             budget.hold(bytes)?;
-            response.inspect(|response| api.pages.remember(request, response)).map(Response::ResponseRange)
+            let response = response?;
+            api.pages.remember(request, &response);
+            Ok(Response::ResponseRange(response))
         };
         self.read_large(Weak::new(), read).await
     }
 }
 
+/// Returns the etcd machine's error behind a failure. Any other failure becomes a status.
 fn error_of(failure: &Failure) -> Result<Error, Status> {
     Error::of(failure).ok_or_else(|| errors::failure_status(failure))
 }
@@ -282,7 +322,8 @@ pub(super) fn is_serializable(operation: &Operation) -> bool {
         Operation::RequestRange(range) => range.serializable,
         Operation::RequestTxn(txn) => {
             let mut operations = txn.success.iter().chain(&txn.failure).peekable();
-            operations.peek().is_some() && operations.all(|it| it.request.as_ref().is_some_and(is_serializable))
+            let has_operations = operations.peek().is_some();
+            has_operations && operations.all(|nested| nested.request.as_ref().is_some_and(is_serializable))
         }
         Operation::RequestPut(_) | Operation::RequestDeleteRange(_) => false,
     }
@@ -303,6 +344,7 @@ struct NextPage {
 }
 
 impl PageCounts {
+    /// Returns the number of keys in an operation's range, if it asks for the page after a remembered one.
     fn count(&self, operation: &Operation) -> Option<i64> {
         let Operation::RequestRange(request) = operation else { return None };
         if request.revision <= 0 || request.range_end.is_empty() {
@@ -315,6 +357,7 @@ impl PageCounts {
         pages.iter().find(|(page, _)| is_next(page)).map(|(_, count)| *count)
     }
 
+    /// Notes how many keys remain after a page, for the request that will ask for the next one.
     fn remember(&self, request: &pb::RangeRequest, response: &pb::RangeResponse) {
         // The page must consist of the first keys of the range.
         let plain = pb::RangeRequest {
@@ -329,10 +372,16 @@ impl PageCounts {
             ..*request
         };
         let is_plain = *request == plain && request.range_end.len() <= lockstep_etcd::limits::KEY_BYTES_MAX;
-        let Some(last) = response.kvs.last().filter(|_| response.more && is_plain) else { return };
+        if !response.more || !is_plain {
+            return;
+        }
+        let Some(last) = response.kvs.last() else { return };
+
         let revision =
-            if request.revision > 0 { request.revision } else { response.header.map_or(0, |it| it.revision) };
-        let page = NextPage { revision, key: [&*last.key, &[0]].concat(), range_end: request.range_end.to_vec() };
+            if request.revision > 0 { request.revision } else { response.header.map_or(0, |header| header.revision) };
+        // The next page starts at the lowest key after the last one.
+        let next_key = [&*last.key, &[0]].concat();
+        let page = NextPage { revision, key: next_key, range_end: request.range_end.to_vec() };
         let mut pages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         pages.truncate(PAGED_READS_MAX - 1);
         pages.push_front((page, response.count - response.kvs.len() as i64));

@@ -34,9 +34,11 @@ const PIN_TIME: Duration = Duration::from_secs(600);
 
 impl Call {
     pub(super) async fn range(&self, request: pb::RangeRequest) -> Result<Reply, Status> {
-        let (operation, is_divisible) = (Operation::RequestRange(request.clone()), RangeStream::supports(&request));
+        let operation = Operation::RequestRange(request.clone());
+        let is_divisible = RangeStream::supports(&request);
+        let bytes_max = if is_divisible { WHOLE_BYTES_MAX } else { usize::MAX };
         let body = self.authorize_operation(&operation).await?;
-        match self.read(operation, body, if is_divisible { WHOLE_BYTES_MAX } else { usize::MAX }).await? {
+        match self.read(operation, body, bytes_max).await? {
             Ok(Response::ResponseRange(response)) => {
                 let header = self.api.header(response.header.map_or(0, |header| header.revision));
                 Ok(encode(&pb::RangeResponse { header, ..response }).into())
@@ -48,15 +50,19 @@ impl Call {
         }
     }
 
+    /// Answers a range in pieces. The first piece is the header.
     async fn download(self, request: pb::RangeRequest) -> Result<Reply, Status> {
         let (pinned, pin) = self.pin_for_download().await?;
         let range = RangeStream::new(request)?.with_chunks_of(PIECE_BYTES);
-        let survey = move |view: View<'_>, budget: &mut Budget| {
+
+        // The first pass fixes the revision and measures the response.
+        let first_pass = move |view: View<'_>, budget: &mut Budget| {
             let newest = view.head().revision;
             let range = range.started_at(newest);
             length(&range, view, *budget).map(|bytes| (range, newest, bytes))
         };
-        let (range, newest, bytes) = self.scan(pinned.upgrade(), survey).await??;
+        let (range, newest, bytes) = self.scan(pinned.upgrade(), first_pass).await??;
+
         let first = encode(&pb::RangeResponse { header: self.api.header(newest), ..Default::default() });
         let pieces = stream::try_unfold((self, Some(range), pinned, pin), |(call, range, pinned, pin)| async move {
             let Some(range) = range else { return Ok::<Option<(Bytes, _)>, Status>(None) };
@@ -72,7 +78,9 @@ impl Call {
     /// Keeps a frozen copy until the sender is dropped, or until the download has taken too long.
     pub(super) async fn pin_for_download(&self) -> Result<(Weak<FrozenStore>, oneshot::Sender<()>), Status> {
         let (pin, released) = oneshot::channel();
-        Ok((self.pin(while_permitted(Arc::clone(&self.api.readers.pins), released)).await?, pin))
+        let needed = while_permitted(Arc::clone(&self.api.readers.pins), released);
+        let pinned = self.pin(needed).await?;
+        Ok((pinned, pin))
     }
 
     /// Keeps a frozen copy until `needed` completes, whether or not the client is reading.
@@ -93,28 +101,37 @@ impl Call {
 
 /// Returns when a download has dropped the sender or its time is up.
 async fn while_permitted(pins: Arc<Semaphore>, mut released: oneshot::Receiver<()>) {
-    if timeout(PIN_TIME_MIN, &mut released).await.is_err()
-        && let Ok(_permit) = pins.try_acquire()
-    {
-        let _ = timeout(PIN_TIME, released).await;
+    let is_released = timeout(PIN_TIME_MIN, &mut released).await.is_ok();
+    if is_released {
+        return;
     }
+    let Ok(_permit) = pins.try_acquire() else { return };
+    let _ = timeout(PIN_TIME, released).await;
 }
 
+/// Returns the next chunk without a header, which the download has sent first.
 fn piece(
     range: &RangeStream,
     view: View<'_>,
     budget: &mut Budget,
 ) -> Result<(pb::RangeResponse, Option<RangeStream>), Error> {
-    range.next_chunk(view, budget).map(|(chunk, rest)| (pb::RangeResponse { header: None, ..chunk }, rest))
+    let (chunk, rest) = range.next_chunk(view, budget)?;
+    Ok((pb::RangeResponse { header: None, ..chunk }, rest))
 }
 
 /// Returns the encoded size of all pieces.
 fn length(range: &RangeStream, view: View<'_>, mut budget: Budget) -> Result<usize, Error> {
-    let (mut rest, mut bytes) = (Some(range.clone()), 0);
+    // Each piece is dropped once it is measured, so their sum needs no limit on memory.
     budget.bytes = usize::MAX;
-    while let Some(range) = rest.take_if(|_| bytes <= RESPONSE_BYTES_MAX) {
+    let mut rest = Some(range.clone());
+    let mut bytes = 0;
+    while let Some(range) = rest {
         let (piece, next) = piece(&range, view, &mut budget)?;
-        (rest, bytes) = (next, bytes + piece.encoded_len());
+        bytes += piece.encoded_len();
+        if bytes > RESPONSE_BYTES_MAX {
+            return Err(Error::ResponseTooLarge);
+        }
+        rest = next;
     }
-    if bytes <= RESPONSE_BYTES_MAX { Ok(bytes) } else { Err(Error::ResponseTooLarge) }
+    Ok(bytes)
 }

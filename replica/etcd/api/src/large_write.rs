@@ -27,12 +27,19 @@ pub(super) struct LargeWrite {
 impl LargeWrite {
     /// Returns the error for a caller that cannot take the response in pieces.
     pub fn refuse(&self) -> Status {
-        lost(self.write.1.revision, &Error::ResponseTooLarge.into())
+        lost(self.revision(), &Error::ResponseTooLarge.into())
+    }
+
+    /// Returns the revision after the write.
+    fn revision(&self) -> i64 {
+        let (_, receipt) = &*self.write;
+        receipt.revision
     }
 }
 
 /// Returns the error for a write that was executed but gets no response. No client or proxy retries after its code.
 pub(super) fn lost(revision: i64, cause: &Status) -> Status {
+    // What follows a semicolon is advice, such as to try another replica, which would contradict this error.
     let cause = cause.message().split(';').next().unwrap_or_default();
     Status::data_loss(format!(
         "lockstep: the request was executed at revision {revision}, so do not repeat it; its response is lost: {cause}"
@@ -45,12 +52,15 @@ impl Call {
         &self,
         write: Arc<(Operation, Receipt)>,
     ) -> Result<Result<Response, Box<LargeWrite>>, Status> {
-        let ((pinned, pin), shared) = (self.pin_for_download().await?, Arc::clone(&write));
+        let (pinned, pin) = self.pin_for_download().await?;
+        let shared = Arc::clone(&write);
         let render = move |view: View<'_>, budget: &mut Budget| {
             let allowed = Budget { bytes: budget.bytes.min(WHOLE_BYTES_MAX), ..*budget };
+            let (operation, receipt) = &*shared;
             let (response, bytes) =
-                measure(allowed, |allowed| lockstep_etcd::render(Some(view), &shared.0, &shared.1, allowed));
-            budget.hold(bytes).and(response)
+                measure(allowed, |allowed| lockstep_etcd::render(Some(view), operation, receipt, allowed));
+            budget.hold(bytes)?;
+            response
         };
         match self.read_large(Weak::clone(&pinned), render).await? {
             Err(Error::ResponseTooLarge) => Ok(Err(Box::new(LargeWrite { write, pinned, pin }))),
@@ -60,26 +70,34 @@ impl Call {
 
     /// Returns the response in pieces.
     pub(super) async fn download_response(self, large: Box<LargeWrite>) -> Result<Reply, Status> {
-        let revision = large.write.1.revision;
+        let revision = large.revision();
         let (bytes, pieces) = self.pieces(*large).await.map_err(|cause| lost(revision, &cause))?;
-        Ok(Reply { first: Bytes::new(), rest: Some((bytes, pieces.map_err(move |it| lost(revision, &it)).boxed())) })
+        let pieces = pieces.map_err(move |cause| lost(revision, &cause)).boxed();
+        Ok(Reply { first: Bytes::new(), rest: Some((bytes, pieces)) })
     }
 
+    /// Returns the size of the response, and the stream of its pieces.
     async fn pieces(self, LargeWrite { write, pinned, pin }: LargeWrite) -> Result<(usize, super::Messages), Status> {
         let header = self.api.header(write.1.revision);
         let outline = move |view: View<'_>, budget: &mut Budget| Outline::new(view, &write.0, &write.1, header, budget);
         let outline = Arc::new(self.scan(pinned.upgrade(), outline).await??);
-        let bytes = Some(outline.encoded_len()).filter(|bytes| *bytes <= RESPONSE_BYTES_MAX);
-        let bytes = bytes.ok_or(Error::ResponseTooLarge)?;
+        let bytes = outline.encoded_len();
+        if bytes > RESPONSE_BYTES_MAX {
+            return Err(Error::ResponseTooLarge.into());
+        }
+
         // In the pool for responses, the outlines could leave no room for their own pieces.
         let held = (pin, self.account.admit_stream(outline.memory())?);
         let pieces = stream::try_unfold((Some(Cursor::default()), held), move |(at, held)| {
-            let (call, outline, pinned) = (self.clone(), Arc::clone(&outline), Weak::clone(&pinned));
+            let call = self.clone();
+            let outline = Arc::clone(&outline);
+            let pinned = Weak::clone(&pinned);
             async move {
                 let Some(at) = at else { return Ok::<_, Status>(None) };
                 let read = move |view: View<'_>, budget: &mut Budget| {
                     let (piece, next) = outline.piece(view, at, PIECE_BYTES)?;
-                    budget.hold(piece.len()).map(|()| (piece, next))
+                    budget.hold(piece.len())?;
+                    Ok((piece, next))
                 };
                 let (piece, next) = call.read_large(pinned, read).await??;
                 Ok(Some((piece, (next, held))))

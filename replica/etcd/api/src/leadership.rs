@@ -68,13 +68,16 @@ impl Leadership {
                 Error::Stopped
             }
         }));
-        let guarded = stream::poll_fn(move |context| match ending.as_mut().map(|it| it.as_mut().poll(context)) {
-            Some(Poll::Pending) => responses.poll_next_unpin(context),
-            Some(Poll::Ready(error)) => {
-                ending = None;
-                Poll::Ready(Some(Err(error.into())))
+        let guarded = stream::poll_fn(move |context| {
+            // The error was the last item.
+            let Some(loss) = &mut ending else { return Poll::Ready(None) };
+            match loss.as_mut().poll(context) {
+                Poll::Pending => responses.poll_next_unpin(context),
+                Poll::Ready(error) => {
+                    ending = None;
+                    Poll::Ready(Some(Err(error.into())))
+                }
             }
-            None => Poll::Ready(None),
         });
         guarded.boxed()
     }
@@ -91,15 +94,19 @@ async fn follow(ingress: Arc<Ingress>, publish: watch::Sender<Leader>) -> Option
     status.wait_for(|status| status.leader.is_some() && !status.is_rebuilding).await.ok()?;
     loop {
         publish.send_replace(Leader::Known);
-        until(&mut status, false).await?;
+        until_leaderless(&mut status).await?;
         publish.send_replace(Leader::BeingElected);
-        if timeout(ELECTION_MAX, until(&mut status, true)).await.is_err() {
+        if timeout(ELECTION_MAX, until_leader_is_known(&mut status)).await.is_err() {
             publish.send_replace(Leader::Lost);
         }
-        until(&mut status, true).await?;
+        until_leader_is_known(&mut status).await?;
     }
 }
 
-async fn until(status: &mut watch::Receiver<Summary>, has_leader: bool) -> Option<()> {
-    status.wait_for(|status| status.leader.is_some() == has_leader).await.ok().map(drop)
+async fn until_leader_is_known(status: &mut watch::Receiver<Summary>) -> Option<()> {
+    status.wait_for(|status| status.leader.is_some()).await.ok().map(drop)
+}
+
+async fn until_leaderless(status: &mut watch::Receiver<Summary>) -> Option<()> {
+    status.wait_for(|status| status.leader.is_none()).await.ok().map(drop)
 }

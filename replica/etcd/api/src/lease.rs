@@ -21,32 +21,41 @@ const RENEWAL_BYTES: usize = 2 << 10;
 
 impl Call {
     pub(super) async fn grant(&self, request: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse, Status> {
-        let receipt = self.write(self.authorize(&Request::Grant { id: request.id, ttl: request.ttl }).await?).await?;
+        let body = self.authorize(&Request::Grant { id: request.id, ttl: request.ttl }).await?;
+        let receipt = self.write(body).await?;
         let [id, ttl] = receipt.results[..] else { return Err(Status::internal("lockstep: malformed receipt")) };
         Ok(pb::LeaseGrantResponse { header: self.api.header(receipt.revision), id, ttl, error: String::new() })
     }
 
     pub(super) async fn revoke(&self, request: pb::LeaseRevokeRequest) -> Result<pb::LeaseRevokeResponse, Status> {
-        let receipt = self.write(self.authorize(&Request::Revoke { id: request.id }).await?).await?;
+        let body = self.authorize(&Request::Revoke { id: request.id }).await?;
+        let receipt = self.write(body).await?;
         Ok(pb::LeaseRevokeResponse { header: self.api.header(receipt.revision) })
     }
 
     pub(super) fn keep_alive(self, requests: Messages) -> Messages {
         let draining = self.api.ingress.reached(Stage::Draining);
-        let ending = self.clone();
+        let final_call = self.clone();
         // Each renewal is a task. A stream whose client does not read is not polled, and would keep shared permits.
         let renew =
             move |request| tokio::spawn(self.clone().renew(request)).unwrap_or_else(|_| Err(Error::Stopped.into()));
-        let renewals = requests.take_until(draining).map_ok(renew);
-        let end = async move { (ending.api.ingress.stage() >= Stage::Draining).then(|| Err(Error::Stopped.into())) };
-        renewals.try_buffered(RENEWALS_MAX).chain(futures::stream::once(end).filter_map(std::future::ready)).boxed()
+        let renewals = requests.take_until(draining).map_ok(renew).try_buffered(RENEWALS_MAX);
+
+        // The requests end either because the client has finished, or because this replica drains. That is an error.
+        let final_error = async move {
+            let is_draining = final_call.api.ingress.stage() >= Stage::Draining;
+            if is_draining { Some(Err(Error::Stopped.into())) } else { None }
+        };
+        renewals.chain(futures::stream::once(final_error).filter_map(std::future::ready)).boxed()
     }
 
     async fn renew(self, request: Bytes) -> Result<Bytes, Status> {
         let id = decode::<pb::LeaseKeepAliveRequest>(request)?.id;
         let mut charge = self.account.empty_charge(Pool::Calls);
         charge.grow(RENEWAL_BYTES).await?;
-        let (body, started) = (Box::pin(self.authorize(&Request::KeepAlive { id })).await?, Instant::now());
+        let body = Box::pin(self.authorize(&Request::KeepAlive { id })).await?;
+
+        let started = Instant::now();
         let mut receipt = self.commit(body.clone()).await?;
         // The client counts the TTL from the response. After a pause, the renewal may be much older than that.
         if started.elapsed() > Duration::from_millis(lockstep_etcd::GRACE_MS) {
@@ -62,9 +71,14 @@ impl Call {
     ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
         self.barrier().await?;
         let look_up = move |view: View<'_>, clock| {
-            (view.head().revision, view.lease(id).map_or((-1, 0), |lease| (view.remaining(&lease, clock), lease.ttl)))
+            let revision = view.head().revision;
+            match view.lease(id) {
+                Some(lease) => (revision, view.remaining(&lease, clock), lease.ttl),
+                // A TTL of -1 means that the lease does not exist.
+                None => (revision, -1, 0),
+            }
         };
-        let (revision, (ttl, granted_ttl)) =
+        let (revision, ttl, granted_ttl) =
             self.api.inspect(move |state| look_up(View::Live(state.store()), state.context().clock)).await?;
         let keys = if wants_keys { self.keys_of(move |_| vec![id]).await? } else { Vec::new() };
         self.permit(|rights| rights.check_attached(&keys)).await?;
@@ -75,9 +89,13 @@ impl Call {
         self.barrier().await?;
         let list = |view: View<'_>, budget: &mut Budget| {
             budget.hold(view.lease_count() as usize * 2 * size_of::<pb::LeaseStatus>())?;
-            Ok((view.head().revision, view.leases().map(|id| pb::LeaseStatus { id }).collect()))
+            let revision = view.head().revision;
+            let leases = view.leases().map(|id| pb::LeaseStatus { id }).collect();
+            Ok((revision, leases))
         };
         let (revision, leases) = self.read_state(list).await??;
+
+        // A limited user gets the list only with permissions for the keys of all leases.
         let is_limited = |rights: &Rights<'_>| rights.require_login().map(|()| matches!(rights.user, User::Limited(_)));
         if self.permit(is_limited).await? {
             let keys = self.keys_of(|view| view.leases().collect()).await?;
@@ -96,7 +114,8 @@ impl Call {
             for id in leases(view) {
                 budget.examine()?;
                 for key in view.attached(id) {
-                    budget.examine().and_then(|()| budget.hold(size_of::<Bytes>() + key.len()))?;
+                    budget.examine()?;
+                    budget.hold(size_of::<Bytes>() + key.len())?;
                     keys.push(Bytes::copy_from_slice(&key));
                 }
             }
@@ -135,10 +154,16 @@ impl Call {
 
 fn collect_leases(operation: &Operation, ids: &mut BTreeSet<i64>) {
     match operation {
-        Operation::RequestPut(put) => ids.extend((put.lease != 0).then_some(put.lease)),
+        Operation::RequestPut(put) => {
+            if put.lease != 0 {
+                ids.insert(put.lease);
+            }
+        }
         Operation::RequestTxn(txn) => {
-            let operations = txn.success.iter().chain(&txn.failure).filter_map(|it| it.request.as_ref());
-            operations.for_each(|operation| collect_leases(operation, ids));
+            let operations = txn.success.iter().chain(&txn.failure).filter_map(|nested| nested.request.as_ref());
+            for operation in operations {
+                collect_leases(operation, ids);
+            }
         }
         Operation::RequestRange(_) | Operation::RequestDeleteRange(_) => {}
     }

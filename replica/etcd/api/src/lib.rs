@@ -172,25 +172,35 @@ impl EtcdApi {
 
     /// Returns the current values of the metrics, or `None` if this replica has no readable state of the etcd machine.
     async fn sample(&self) -> Option<EtcdSample> {
-        self.ingress.running().filter(|running| running.machine == MachineKind::Etcd)?;
+        if self.ingress.running()?.machine != MachineKind::Etcd {
+            return None;
+        }
         let read = |view: View<'_>| (view.head(), view.lease_count());
         let (head, leases) = self.ingress.inspect(move |state| read(View::Live(state.store()))).await.ok()??;
-        let (hub, watch_streams) = (self.watches.hub(), Arc::strong_count(&self.watches.streams) - 1);
+        let hub = self.watches.hub();
+        // Each open stream has a clone, and one more is the original.
+        let watch_streams = Arc::strong_count(&self.watches.streams) - 1;
         Some(EtcdSample { head, leases, watches: hub.watches(), watch_streams, watch_lag: hub.lag(head.revision) })
     }
 
     /// Returns the number of keys, under the same condition.
     async fn count_keys(&self) -> Option<u64> {
-        self.ingress.running().filter(|running| running.machine == MachineKind::Etcd)?;
+        if self.ingress.running()?.machine != MachineKind::Etcd {
+            return None;
+        }
         self.keys.get(&self.ingress).await
     }
 
     /// Samples and encodes the replica's metrics, and those with etcd's names if the service has the etcd machine.
     async fn scrape(&self) -> String {
         let own = async {
-            let (sample, keys) = (timeout(SAMPLE_TIMEOUT, self.sample()), timeout(SAMPLE_TIMEOUT, self.count_keys()));
+            let sample = timeout(SAMPLE_TIMEOUT, self.sample());
+            let keys = timeout(SAMPLE_TIMEOUT, self.count_keys());
             let (sample, keys) = tokio::join!(sample, keys);
-            self.has_machine().then(|| EtcdScrape {
+            if !self.has_machine() {
+                return None;
+            }
+            Some(EtcdScrape {
                 version: VERSION,
                 replica: self.ingress.settings.replica,
                 member_id,
@@ -277,7 +287,8 @@ impl Call {
 
 /// Runs a task from the start of the engine until the replica stops, if the service has the etcd machine.
 fn spawn_while_serving(ingress: &Arc<Ingress>, task: impl Future<Output: Send> + Send + 'static) {
-    let (ingress, stopped) = (Arc::clone(ingress), ingress.reached(Stage::Stopped));
+    let ingress = Arc::clone(ingress);
+    let stopped = ingress.reached(Stage::Stopped);
     let serving = async move {
         ingress.started().await;
         if ingress.running().is_some_and(|running| running.machine == MachineKind::Etcd) {

@@ -20,8 +20,15 @@ impl Call {
         let member = |slot| status.members.iter().find(|member| member.slot == slot);
         let leader = status.summary.leader.and_then(member).map(|member| member_id(member.replica));
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
-        let own_id = member_id(self.api.ingress.settings.replica);
-        let alarm = is_full(&status.usage).then(|| format!("memberID:{own_id} alarm:NOSPACE"));
+
+        let mut errors = Vec::new();
+        if leader.is_none() {
+            errors.push(Error::NoLeader.to_string());
+        }
+        if is_full(&status.usage) {
+            let own_id = member_id(self.api.ingress.settings.replica);
+            errors.push(format!("memberID:{own_id} alarm:NOSPACE"));
+        }
         Ok(pb::StatusResponse {
             header: self.api.header(head.revision),
             version: VERSION.to_owned(),
@@ -35,7 +42,7 @@ impl Call {
             raft_term: status.summary.view.round,
             raft_index: status.committed.get(),
             raft_applied_index: status.summary.applied.get(),
-            errors: leader.is_none().then(|| Error::NoLeader.to_string()).into_iter().chain(alarm).collect(),
+            errors,
             downgrade_info: Some(pb::DowngradeInfo::default()),
         })
     }
@@ -52,13 +59,17 @@ impl Call {
         if status.summary.role != RoleName::Leader {
             return Err(Error::NotLeader.into());
         }
-        let target = status.members.iter().find(|it| it.votes && member_id(it.replica) == request.target_id);
+        let target =
+            status.members.iter().find(|member| member.votes && member_id(member.replica) == request.target_id);
         let target = Bytes::copy_from_slice(target.ok_or(Error::BadTransferee)?.replica.as_bytes());
+
         let transferred = self.api.ingress.transfer_leadership(&target).await;
-        match transferred.map_err(|it| Status::new(it.code(), format!("lockstep: {}", it.message())))? {
-            response if response.leader_id == target => Ok(pb::MoveLeaderResponse { header: self.api.header(0) }),
-            _ => Err(Status::unavailable("etcdserver: leader changed")),
+        let response =
+            transferred.map_err(|error| Status::new(error.code(), format!("lockstep: {}", error.message())))?;
+        if response.leader_id != target {
+            return Err(Status::unavailable("etcdserver: leader changed"));
         }
+        Ok(pb::MoveLeaderResponse { header: self.api.header(0) })
     }
 
     pub(super) async fn hash_kv(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Status> {
@@ -98,11 +109,13 @@ fn hash_history(view: View<'_>, revision: i64, budget: &mut Budget) -> Result<Cr
     if revision > head.revision {
         return Err(Error::FutureRevision);
     }
+
     let mut hash = Crc::new();
     let mut add = |kv: pb::KeyValue| hash.update(&kv.encode_length_delimited_to_vec());
     let start = Position::after(head.compacted);
     for found in view.keys(ALL_KEYS, start, budget) {
-        add(view.load(&found?.1).unwrap_or_default());
+        let (_, meta) = found?;
+        add(view.load(&meta).unwrap_or_default());
     }
     for event in view.events(start).take_while(|event| event.meta.position.revision <= revision) {
         add(view.key_value(&event));

@@ -40,14 +40,18 @@ impl Call {
         if self.needs_leader {
             Box::pin(self.api.leadership.require()).await?;
         }
-        let mut decoded = None;
+
+        // A transaction holds this charge until the call has its response.
+        let mut txn_charge = None;
         let operation = match path {
             "/etcdserverpb.KV/Range" => return self.range(decode(request)?).await,
             "/etcdserverpb.KV/Put" => Operation::RequestPut(decode(request)?),
             "/etcdserverpb.KV/DeleteRange" => Operation::RequestDeleteRange(decode(request)?),
             "/etcdserverpb.KV/Txn" => {
-                let bytes = lockstep_etcd::count_in_txn(&request)?.saturating_sub(FREE_OPERATIONS) * OPERATION_BYTES;
-                decoded.insert(self.account.empty_charge(Pool::Calls)).grow(bytes).await?;
+                let operations = lockstep_etcd::count_in_txn(&request)?;
+                let bytes = operations.saturating_sub(FREE_OPERATIONS) * OPERATION_BYTES;
+                let charge = txn_charge.insert(self.account.empty_charge(Pool::Calls));
+                charge.grow(bytes).await?;
                 Operation::RequestTxn(decode(request)?)
             }
             // The box keeps the rare methods out of the size of every call's task.
@@ -109,7 +113,8 @@ impl Call {
         }
         let api = Arc::clone(&self.api);
         api.leadership.require().await?;
-        Ok(api.leadership.guard(self.open_stream(path, requests).await?))
+        let responses = self.open_stream(path, requests).await?;
+        Ok(api.leadership.guard(responses))
     }
 
     async fn open_stream(self, path: &str, requests: Messages) -> Result<Messages, Status> {

@@ -60,8 +60,8 @@ pub(super) struct Passwords {
 impl Default for Passwords {
     fn default() -> Self {
         let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        let (threads, (lines, failures)) = (Arc::new(Semaphore::new((processors / 2).max(1))), Default::default());
-        Passwords { threads, lines, failures, salt: rand::random() }
+        let threads = Arc::new(Semaphore::new((processors / 2).max(1)));
+        Passwords { threads, lines: Mutex::default(), failures: Arc::default(), salt: rand::random() }
     }
 }
 
@@ -70,6 +70,7 @@ impl Passwords {
     async fn turn(&self, line: Line) -> OwnedMutexGuard<()> {
         let front = {
             let mut lines = lock(&self.lines);
+            // Before the map grows, it forgets the lines in which nobody waits.
             if lines.len() == lines.capacity() {
                 lines.retain(|_, front| front.strong_count() > 0);
             }
@@ -97,24 +98,40 @@ impl Passwords {
     ) -> Result<Option<T>, Status> {
         let is_new = || attempt.is_none_or(|attempt| !lock(&self.failures).contains(&attempt));
         let shared_turns = async {
-            is_new().then_some(())?;
-            let user = self.turn(Line::User(address, Digest::of(user.as_bytes()))).await;
-            is_new().then_some(())?;
-            Some((user, self.turn(Line::Address(address)).await, Arc::clone(&self.threads).acquire_owned().await))
+            if !is_new() {
+                return None;
+            }
+            let user_turn = self.turn(Line::User(address, Digest::of(user.as_bytes()))).await;
+            // A caller ahead in that line may have failed with the same password.
+            if !is_new() {
+                return None;
+            }
+            let address_turn = self.turn(Line::Address(address)).await;
+            let thread = Arc::clone(&self.threads).acquire_owned().await;
+            Some((user_turn, address_turn, thread))
         };
-        let waiting = async { (self.turn(Line::Connection(connection)).await, shared_turns.await) };
+        let waiting = async {
+            let own = self.turn(Line::Connection(connection)).await;
+            let shared = shared_turns.await;
+            (own, shared)
+        };
         let (own, shared) = timeout(within, waiting).await.map_err(|_| Status::unavailable(BUSY))?;
+
         let failures = Arc::clone(&self.failures);
         // The task keeps the turns even if the call is cancelled.
         let hashing = tokio::spawn(async move {
+            // An attempt without shared turns is known to be wrong.
             let result = if shared.is_some() { blocking(hash).await } else { None };
             if result.is_none() {
                 let mut failures = lock(&failures);
                 if failures.len() == FAILURES_MAX {
                     failures.clear();
                 }
-                failures.extend(attempt);
+                if let Some(attempt) = attempt {
+                    failures.insert(attempt);
+                }
             }
+            // The pause after a wrong password holds only the connection's own turn.
             drop(shared);
             if result.is_none() {
                 sleep(FAILURE_PAUSE).await;
@@ -150,17 +167,26 @@ impl Call {
         let attempt = self.api.passwords.fingerprint(self.account.address(), user, hash, &password);
         let hash = String::from_utf8_lossy(hash).into_owned();
         let cost = hash.parse::<HashParts>().ok().map(|parts| parts.get_cost());
-        if let Some(cost) = cost.filter(|cost| *cost > COST_MAX) {
+        if let Some(cost) = cost
+            && cost > COST_MAX
+        {
             return Err(Status::failed_precondition(format!(
                 "lockstep: the hash of this user's password has the cost {cost}, but the limit is {COST_MAX}; set the \
                  password again"
             )));
         }
-        let check = move || match cost {
-            Some(_) => bcrypt::verify(password, &hash).ok().filter(|matches| *matches),
-            None => std::hint::black_box(bcrypt::hash_with_salt(password, COST, [0; 16])).ok().and(None),
+
+        let check = move || {
+            if cost.is_none() {
+                // The hash is not valid. This only takes the time of a check.
+                let _ = std::hint::black_box(bcrypt::hash_with_salt(password, COST, [0; 16]));
+                return None;
+            }
+            let is_correct = bcrypt::verify(password, &hash).unwrap_or(false);
+            is_correct.then_some(())
         };
-        Ok(self.api.passwords.run(self.caller(user), Some(attempt), self.timeout, check).await?.is_some())
+        let verified = self.api.passwords.run(self.caller(user), Some(attempt), self.timeout, check).await?;
+        Ok(verified.is_some())
     }
 }
 

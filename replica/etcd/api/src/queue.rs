@@ -2,6 +2,15 @@
 //!
 //! Each waiter has the key `NAME/LEASE`, with the lease id in hexadecimal. The key with the lowest `create_revision` is
 //! first. A waiter watches only the key just ahead of its own, so a release wakes one waiter.
+//!
+//! ```text
+//! key      create_revision
+//! job/7f   12                holds the lock `job`
+//! job/2a   15                watches job/7f
+//! job/c4   19                watches job/2a
+//! ```
+//!
+//! If `job/2a` is deleted, the waiter of `job/c4` reads the queue again and goes on to watch `job/7f`.
 
 use std::time::Duration;
 
@@ -73,19 +82,20 @@ impl Queue {
     /// for which another attempt has reported success.
     fn withdrawal(&self, key: &Bytes, created: i64, written: i64) -> pb::TxnRequest {
         let mut undo = delete(key);
-        if created < written {
+        let has_earlier_attempt = created < written;
+        if has_earlier_attempt {
             // An earlier attempt has reported success only if no older key is left.
             let is_first = pb::Compare {
                 range_end: self.end.clone(),
                 result: CompareResult::Greater.into(),
                 ..equals(&self.prefix, CompareTarget::Create, TargetUnion::CreateRevision(created - 1))
             };
-            let failure = vec![step(undo)];
+            let failure = vec![request_op(undo)];
             undo = Operation::RequestTxn(pb::TxnRequest { compare: vec![is_first], success: Vec::new(), failure });
         }
         // A later attempt has changed `mod_revision`.
         let unchanged = equals(key, CompareTarget::Mod, TargetUnion::ModRevision(written));
-        pb::TxnRequest { compare: vec![unchanged], success: vec![step(undo)], failure: Vec::new() }
+        pb::TxnRequest { compare: vec![unchanged], success: vec![request_op(undo)], failure: Vec::new() }
     }
 }
 
@@ -119,6 +129,11 @@ struct Holdings {
 struct Withdrawal(Option<(Call, pb::TxnRequest, Holdings)>);
 
 impl Withdrawal {
+    /// Keeps the key.
+    fn disarm(&mut self) {
+        self.0 = None;
+    }
+
     /// Moves the waiter's memory to the pool for watches, so that it is not missing for the call that ends the wait.
     fn charge_as_lasting(&mut self) -> Result<(), Status> {
         if let Some((call, _, Holdings { charge, .. })) = &mut self.0 {
@@ -130,19 +145,20 @@ impl Withdrawal {
 
 impl Drop for Withdrawal {
     fn drop(&mut self) {
+        let Some((call, delete, holdings)) = self.0.take() else { return };
         // A call can also be dropped with its runtime, at exit.
-        if let (Some((call, delete, holdings)), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
-            runtime.spawn(async move {
-                let _holdings = holdings;
-                // The key outlasts an outage, because leases do not run out meanwhile.
-                while let Err(error) = call.txn(delete.clone()).await {
-                    if !is_outage(&error) {
-                        return tracing::debug!(%error, "could not remove a waiter's key; it ends with its lease");
-                    }
-                    sleep(OUTAGE_PAUSE).await;
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        runtime.spawn(async move {
+            let _holdings = holdings;
+            // The key outlasts an outage, because leases do not run out meanwhile.
+            while let Err(error) = call.txn(delete.clone()).await {
+                if !is_outage(&error) {
+                    tracing::debug!(%error, "could not remove a waiter's key; it ends with its lease");
+                    return;
                 }
-            });
-        }
+                sleep(OUTAGE_PAUSE).await;
+            }
+        });
     }
 }
 
@@ -157,20 +173,23 @@ impl Call {
         let charge = self.account.charge(Pool::Calls, TASK_BYTES + key.len() + value.len())?;
         let holdings = Holdings { charge, _counted: self.api.waiters.0.subscribe() };
         let put = pb::PutRequest { key, value, lease, prev_kv: true, ..Default::default() };
+
         // A write outlives a cancelled call. The task does too, and then drops the withdrawal.
-        let joining = Call { timeout: DETACHED_TIMEOUT, wait: None, ..self.clone() }.join(put, queue.clone(), holdings);
-        let (mut place, is_first, mut withdrawal) = tokio::spawn(joining).await.map_err(|_| Error::Stopped)??;
-        let is_first = is_first || {
+        let detached = Call { timeout: DETACHED_TIMEOUT, wait: None, ..self.clone() };
+        let joining = detached.join(put, queue.clone(), holdings);
+        let (mut place, mut is_first, mut withdrawal) = tokio::spawn(joining).await.map_err(|_| Error::Stopped)??;
+
+        if !is_first {
             withdrawal.charge_as_lasting()?;
             // As in etcd, `hasleader` concerns only the arrival of a unary call.
             let waiter = Call { needs_leader: false, ..self.clone() };
-            tokio::select! {
+            is_first = tokio::select! {
                 biased;
                 () = self.api.ingress.reached(Stage::Draining) => return Err(Error::Stopped.into()),
-                is_first = waiter.advance(queue, &mut place) => is_first?,
-            }
-        };
-        withdrawal.0.take();
+                is_first = waiter.wait_until_first(queue, &mut place) => is_first?,
+            };
+        }
+        withdrawal.disarm();
         Ok(is_first.then_some(place))
     }
 
@@ -181,22 +200,25 @@ impl Call {
         queue: Queue,
         holdings: Holdings,
     ) -> Result<(Place, bool, Withdrawal), Status> {
-        let (key, lease) = (put.key.clone(), put.lease);
+        let key = put.key.clone();
+        let lease = put.lease;
         let first = pb::RangeRequest { keys_only: true, ..queue.first() };
-        let success = vec![step(Operation::RequestPut(put)), step(Operation::RequestRange(first))];
+        let success = vec![request_op(Operation::RequestPut(put)), request_op(Operation::RequestRange(first))];
         let response = self.txn(pb::TxnRequest { success, ..Default::default() }).await?;
+
         let written = response.header.map_or(0, |header| header.revision);
-        let created = match response.responses.first().and_then(|it| it.response.as_ref()) {
+        let created = match response.responses.first().and_then(|put| put.response.as_ref()) {
             Some(Response::ResponsePut(pb::PutResponse { prev_kv: Some(previous), .. })) => previous.create_revision,
             _ => written,
         };
-        let is_first = found(&response).is_some_and(|first| first.key == key);
-        let withdrawal = Withdrawal(Some((self, queue.withdrawal(&key, created, written), holdings)));
+        let is_first = key_read_by(&response).is_some_and(|first| first.key == key);
+        let undo = queue.withdrawal(&key, created, written);
+        let withdrawal = Withdrawal(Some((self, undo, holdings)));
         Ok((Place { key, lease, created, header: response.header }, is_first, withdrawal))
     }
 
     /// Waits until no key is ahead. Returns false if the waiter's own key is gone.
-    async fn advance(&self, queue: &Queue, place: &mut Place) -> Result<bool, Status> {
+    async fn wait_until_first(&self, queue: &Queue, place: &mut Place) -> Result<bool, Status> {
         loop {
             let ahead = Operation::RequestRange(queue.ahead_of(place.created));
             let response = match self.if_created(&place.key, place.created, ahead).await {
@@ -207,9 +229,17 @@ impl Call {
                 response => response?,
             };
             place.header = response.header;
-            let Some(ahead) = found(&response) else { return Ok(response.succeeded) };
+            // Either no key is ahead, or the comparison has failed because the waiter's own key is gone.
+            let Some(ahead) = key_read_by(&response) else { return Ok(response.succeeded) };
+
+            // Wait for the delete of that key, or for a compaction that may hide it. Then look again, because an even
+            // older key may remain.
             let mut events = self.events_after(response.header, ahead.key.clone(), Bytes::new()).await?;
-            while events.next().await?.is_some_and(|event| event.r#type() != EventType::Delete) {}
+            while let Some(event) = events.next().await? {
+                if event.r#type() == EventType::Delete {
+                    break;
+                }
+            }
         }
     }
 
@@ -221,7 +251,7 @@ impl Call {
         operation: Operation,
     ) -> Result<pb::TxnResponse, Status> {
         let compare = vec![equals(key, CompareTarget::Create, TargetUnion::CreateRevision(revision))];
-        self.txn(pb::TxnRequest { compare, success: vec![step(operation)], failure: Vec::new() }).await
+        self.txn(pb::TxnRequest { compare, success: vec![request_op(operation)], failure: Vec::new() }).await
     }
 
     async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
@@ -260,7 +290,8 @@ impl Events {
             if let Some(event) = self.received.next() {
                 return Ok(Some(event));
             }
-            let response: pb::WatchResponse = decode(self.responses.next().await.ok_or(Error::Stopped)??)?;
+            let message = self.responses.next().await.ok_or(Error::Stopped)??;
+            let response: pb::WatchResponse = decode(message)?;
             if response.compact_revision > 0 {
                 return Ok(None);
             }
@@ -276,7 +307,7 @@ pub(super) fn delete(key: &Bytes) -> Operation {
     Operation::RequestDeleteRange(pb::DeleteRangeRequest { key: key.clone(), ..Default::default() })
 }
 
-fn step(operation: Operation) -> pb::RequestOp {
+fn request_op(operation: Operation) -> pb::RequestOp {
     pb::RequestOp { request: Some(operation) }
 }
 
@@ -291,7 +322,7 @@ fn equals(key: &Bytes, target: CompareTarget, value: TargetUnion) -> pb::Compare
 }
 
 /// Returns the key that a transaction's last operation has read.
-fn found(response: &pb::TxnResponse) -> Option<&pb::KeyValue> {
+fn key_read_by(response: &pb::TxnResponse) -> Option<&pb::KeyValue> {
     match response.responses.last()?.response.as_ref()? {
         Response::ResponseRange(range) => range.kvs.first(),
         _ => None,

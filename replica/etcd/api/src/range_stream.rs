@@ -18,12 +18,14 @@ impl Call {
         let request: pb::RangeRequest = decode(message)?;
         lockstep_etcd::validate(&Operation::RequestRange(request.clone()), 0)?;
         let range = RangeStream::new(request.clone())?;
+
         if !request.serializable {
             self.barrier().await?;
         }
         // The caller is checked against a state that can be read.
         self.api.head().await?;
         self.permit(|rights| rights.check_range(Role::Read, &request.key, &request.range_end)).await?;
+
         let chunks = stream::try_unfold(Some(range), move |range| {
             let call = self.clone();
             async move {

@@ -56,22 +56,24 @@ impl Call {
                  `lockstep recover` if the quorum is lost for good",
             ));
         }
-        let permit =
-            timeout(PERMIT_WAIT_MAX, Arc::clone(&self.api.snapshots.0).acquire_owned()).await.map_err(|_| {
-                Status::resource_exhausted(format!(
-                    "lockstep: this replica is already sending {SNAPSHOTS_MAX} snapshots; try later, or another replica"
-                ))
-            })?;
+
+        let acquiring = Arc::clone(&self.api.snapshots.0).acquire_owned();
+        let Ok(permit) = timeout(PERMIT_WAIT_MAX, acquiring).await else {
+            return Err(Status::resource_exhausted(format!(
+                "lockstep: this replica is already sending {SNAPSHOTS_MAX} snapshots; try later, or another replica"
+            )));
+        };
         let (steps, activity) = watch::channel(());
-        let store = self
-            .pin(async move {
-                let _permit = permit;
-                while_active(activity).await;
-            })
-            .await?;
+        let needed = async move {
+            let _permit = permit;
+            while_active(activity).await;
+        };
+        let store = self.pin(needed).await?;
+
         // The users may have changed while the call waited.
         self.permit(|rights| rights.require_root()).await?;
-        let header = self.api.header(self.scan(Some(still_pinned(&store)?), |view, _| view.head().revision).await?);
+        let revision = self.scan(Some(still_pinned(&store)?), |view, _| view.head().revision).await?;
+        let header = self.api.header(revision);
         let download = Download { call: self, store, steps, header, export: Export::default() };
         Ok(stream::try_unfold(download, Download::next_message).boxed())
     }
@@ -83,9 +85,10 @@ impl Download {
             let (message, export) = self.call.account.read_in_turn(|| self.step()).await?;
             self.export = export;
             self.steps.send_replace(());
-            match message {
-                Some(message) if message.is_empty() => {}
-                message => return Ok(message.map(|message| (message, self))),
+            let Some(message) = message else { return Ok(None) };
+            // The steps of the export's first pass have nothing to send.
+            if !message.is_empty() {
+                return Ok(Some((message, self)));
             }
         }
     }
@@ -93,7 +96,9 @@ impl Download {
     /// Returns the next piece as a message, the export after it, and the size of the message. An empty piece gives an
     /// empty message.
     async fn step(&self) -> Result<((Option<Bytes>, Export), usize), Status> {
-        let (mut export, header) = (self.export.clone(), self.header);
+        // The step works on a copy, because it is repeated if its message has to wait for memory.
+        let mut export = self.export.clone();
+        let header = self.header;
         let write = move |view: View<'_>, _: &mut _| {
             let message = export.next_piece(view).map(|piece| {
                 if piece.is_empty() {

@@ -82,11 +82,14 @@ impl EtcdApi {
 
     /// Waits until this replica has applied a block. Returns false if that takes too long.
     pub(super) async fn applied(&self, height: Height, within: Duration) -> bool {
-        let Some(applied) = self.ingress.running().map(|running| &running.published.applied) else { return false };
+        let Some(running) = self.ingress.running() else { return false };
+        let applied = &running.published.applied;
         if *applied.borrow() >= height {
             return true;
         }
-        timeout(within, applied.clone().wait_for(|applied| *applied >= height)).await.is_ok_and(|seen| seen.is_ok())
+        let mut applied = applied.clone();
+        let reached = applied.wait_for(|applied| *applied >= height);
+        matches!(timeout(within, reached).await, Ok(Ok(_)))
     }
 }
 
@@ -175,10 +178,13 @@ impl Call {
             biased;
             () = self.api.leadership.lost() => false,
             result = self.barrier() => match result {
+                Ok(()) => true,
                 Err(status) if is_outage(&status) => false,
-                result => result.map(|()| true)?,
+                Err(status) => return Err(status),
             },
         };
+        // The inspection reads nothing. It fails unless the state is readable, and it runs after the
+        // settings of that state have been published.
         self.api.inspect(move |_| is_current).await
     }
 }

@@ -27,10 +27,15 @@ pub(super) fn methods() -> Calls {
     for file in &files {
         for service in &file.service {
             let name = format!("{}.{}", file.package(), service.name());
+            // Each call searches the list from its start, so the frequent methods go first.
             let at = if service.name() == "KV" { 0 } else { methods.len() };
             let own = service.method.iter().map(|method| {
-                let streams = if method.client_streaming() { "bidi_stream" } else { "server_stream" };
-                Arc::new(Method::new(&name, method.name(), if method.server_streaming() { streams } else { "unary" }))
+                let kind = match (method.client_streaming(), method.server_streaming()) {
+                    (true, true) => "bidi_stream",
+                    (false, true) => "server_stream",
+                    (_, false) => "unary",
+                };
+                Arc::new(Method::new(&name, method.name(), kind))
             });
             methods.splice(at..at, own);
         }
@@ -50,7 +55,8 @@ pub(super) struct Tally {
 
 impl Tally {
     pub fn start(api: &EtcdApi, path: &str, headers: &HeaderMap) -> Self {
-        let timeout_ms = grpc_timeout(headers).and_then(|it| it.as_millis().try_into().ok()).unwrap_or(u32::MAX);
+        let timeout_ms =
+            grpc_timeout(headers).and_then(|timeout| timeout.as_millis().try_into().ok()).unwrap_or(u32::MAX);
         Tally { method: api.calls.start(path), started: Instant::now(), timeout_ms, code: None }
     }
 
@@ -61,7 +67,9 @@ impl Tally {
 
     /// Notes the request of a unary call.
     pub fn request(&self, request: Bytes) -> Bytes {
-        self.method.iter().for_each(|method| method.received.count(request.len()));
+        if let Some(method) = &self.method {
+            method.received.count(request.len());
+        }
         request
     }
 
@@ -69,7 +77,8 @@ impl Tally {
     pub fn reply(&mut self, reply: Result<Reply, Status>) -> Result<Reply, Status> {
         self.code = Some(reply.as_ref().map_or_else(Status::code, |_| Code::Ok));
         if let (Ok(Reply { first, rest }), Some(method)) = (&reply, &self.method) {
-            method.sent.count(first.len() + rest.as_ref().map_or(0, |(bytes, _)| *bytes));
+            let rest_bytes = rest.as_ref().map_or(0, |(bytes, _)| *bytes);
+            method.sent.count(first.len() + rest_bytes);
         }
         reply
     }
@@ -87,9 +96,14 @@ impl Tally {
         Ok(counted.boxed())
     }
 
+    /// Notes the next item of a stream of responses. Its end counts as success, unless an error came before.
     fn response(&mut self, response: Option<&Result<Bytes, Status>>) {
         match response {
-            Some(Ok(message)) => self.method.iter().for_each(|method| method.sent.count(message.len())),
+            Some(Ok(message)) => {
+                if let Some(method) = &self.method {
+                    method.sent.count(message.len());
+                }
+            }
             Some(Err(status)) => self.fail(status),
             None => self.code = self.code.or(Some(Code::Ok)),
         }
@@ -100,8 +114,11 @@ impl Drop for Tally {
     fn drop(&mut self) {
         let Some(method) = &self.method else { return };
         let took = self.started.elapsed();
-        let is_late = || took + DEADLINE_SLACK >= Duration::from_millis(self.timeout_ms.into());
-        let code = self.code.unwrap_or_else(|| if is_late() { Code::DeadlineExceeded } else { Code::Cancelled });
+        let code = match self.code {
+            Some(code) => code,
+            None if took + DEADLINE_SLACK >= Duration::from_millis(self.timeout_ms.into()) => Code::DeadlineExceeded,
+            None => Code::Cancelled,
+        };
         method.observe_end(code, took);
     }
 }

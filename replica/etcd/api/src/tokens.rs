@@ -59,7 +59,9 @@ impl Call {
         let text = format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(rand::random::<[u8; 24]>()));
         let token = self.renewal(Digest::of(text.as_bytes()));
         let login = Change::Login(Login { user: stored.user.name, since: stored.since, token });
-        Ok((text, self.write(self.api.own(&Request::Auth(Box::new(login)))?).await?))
+        let body = self.api.own(&Request::Auth(Box::new(login)))?;
+        let receipt = self.write(body).await?;
+        Ok((text, receipt))
     }
 
     /// Returns a token that this replica knows and that has not expired.
@@ -68,29 +70,37 @@ impl Call {
         if let Some(token) = self.use_cached(digest) {
             return Ok(Some(token));
         }
+
         let look_up = move |state: &Executor| (View::Live(state.store()).token(digest.as_bytes()), state.context());
         let (Some(token), context) = self.api.inspect(look_up).await? else { return Ok(None) };
+
         // An idle service has no recent block.
         let wall = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let now = wall.max(Duration::from_millis(context.log_time.as_millis()));
         let left = Duration::from_millis(token.expires_ms).saturating_sub(now).min(self.token_lifetime());
         if left.is_zero() {
             // The log decides, because this replica's clock may be wrong.
-            return Ok(self.renew_token(digest, token.clone()).await?.then_some(token));
+            let is_live = self.renew_token(digest, token.clone()).await?;
+            return Ok(is_live.then_some(token));
         }
         self.api.tokens.insert(digest, token.clone(), Instant::now() + left);
+        // Using the token through the cache starts its renewal, if that is due.
         Ok(self.use_cached(digest).or(Some(token)))
     }
 
     /// Returns a token from the cache, and starts its renewal if that is due.
     fn use_cached(&self, digest: Digest) -> Option<Token> {
-        let (mut cache, now) = (self.api.tokens.lock(), Instant::now());
+        let mut cache = self.api.tokens.lock();
+        let now = Instant::now();
         let cached = cache.get_mut(&digest).filter(|cached| cached.expires > now)?;
-        if cached.expires < now + self.api.ingress.settings.etcd.token_ttl && !cached.is_renewing {
+        let is_renewal_due = cached.expires < now + self.api.ingress.settings.etcd.token_ttl;
+        if is_renewal_due && !cached.is_renewing {
             cached.is_renewing = true;
-            let (call, token) = (Call::of_replica(&self.api), cached.token.clone());
+            let call = Call::of_replica(&self.api);
+            let token = cached.token.clone();
             tokio::spawn(async move {
-                if !matches!(call.renew_token(digest, token).await, Ok(true)) {
+                let is_renewed = matches!(call.renew_token(digest, token).await, Ok(true));
+                if !is_renewed {
                     call.api.tokens.lock().remove(&digest);
                 }
             });
@@ -100,8 +110,11 @@ impl Call {
 
     /// Returns whether the token had not expired.
     async fn renew_token(&self, digest: Digest, token: Token) -> Result<bool, Status> {
-        let (started, renewal) = (Instant::now(), Request::Auth(Box::new(Change::Renew(self.renewal(digest)))));
-        let is_live = self.write_once(self.api.own(&renewal)?, self.timeout).await??.results == [1];
+        let started = Instant::now();
+        let renewal = Request::Auth(Box::new(Change::Renew(self.renewal(digest))));
+        let body = self.api.own(&renewal)?;
+        let receipt = self.write_once(body, self.timeout).await??;
+        let is_live = receipt.results == [1];
         if is_live {
             self.api.tokens.insert(digest, token, started + self.token_lifetime());
         }
@@ -113,6 +126,7 @@ impl Call {
         Renewal { digest: Bytes::copy_from_slice(digest.as_bytes()), lifetime_ms }
     }
 
+    /// Returns the time for which the store keeps a token after a login or a renewal: the TTL and a fifth.
     fn token_lifetime(&self) -> Duration {
         self.api.ingress.settings.etcd.token_ttl / 5 * 6
     }

@@ -13,7 +13,6 @@ use lockstep_etcd::watch::{Batch, NO_WATCH, Options, Read, ReadError, Step, Stre
 use lockstep_etcd::{Budget, Error, Guard, Head, KeyRange, View, pb};
 use lockstep_replica_net::budget::{Charge, Exhausted, Pool};
 use lockstep_replica_net::client_limits::WATCH_STREAM_BYTES;
-use lockstep_replica_port::Wait;
 use lockstep_tls::Role;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
@@ -46,22 +45,26 @@ impl Call {
     pub(super) fn watch(self, requests: Messages) -> Result<Messages, Status> {
         // New streams leave the reserve of the pool to watches. Clients retry a stream that is refused, but not a watch.
         let charge = self.account.admit(Pool::Watches, WATCH_STREAM_BYTES).map_err(|_| unavailable(FULL))?;
-        self.wait.iter().try_for_each(Wait::begin)?;
-        let seat = (charge, Arc::clone(&self.api.watches.streams));
+        if let Some(wait) = &self.wait {
+            wait.begin()?;
+        }
+        let reservation = (charge, Arc::clone(&self.api.watches.streams));
+
         self.api.start_watch_hub();
         let outage = self.api.watches.outage().boxed();
-        let start = (Session::open(self, requests, seat), outage);
-        let responses = stream::try_unfold(start, move |(mut session, mut outage)| async move {
+        let start = (WatchStream::open(self, requests, reservation), outage);
+        let responses = stream::try_unfold(start, move |(mut watch_stream, mut outage)| async move {
             let response = tokio::select! {
                 biased;
                 reason = &mut outage => Err(unavailable(reason)),
-                response = session.next() => response.map_err(resumable),
+                response = watch_stream.next() => response.map_err(resumable),
             };
-            Ok(Some((response?, (session, outage))))
+            Ok(Some((response?, (watch_stream, outage))))
         });
         Ok(responses.boxed())
     }
 
+    /// Decodes a request of the stream. For a new watch, it also charges the memory.
     fn watch_command(&self, request: Bytes) -> Result<Command, Status> {
         Ok(match decode::<pb::WatchRequest>(request)?.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.admit_watch(Options::from(&request)),
@@ -87,15 +90,19 @@ impl Call {
     async fn watch_denial(&self, options: &Options) -> Result<Option<String>, Status> {
         let KeyRange { key, end } = options.selector.range();
         match self.permit(|rights| rights.check_range(Role::Read, key, end)).await {
-            Err(it) if is_denial(&it) => Ok(Some(format!("rpc error: code = {:?} desc = {}", it.code(), it.message()))),
-            result => result.map(|()| None),
+            Ok(()) => Ok(None),
+            Err(status) if is_denial(&status) => {
+                Ok(Some(format!("rpc error: code = {:?} desc = {}", status.code(), status.message())))
+            }
+            Err(status) => Err(status),
         }
     }
 
     /// Collects a batch from the cheapest source that has it. The caller must charge the batch before it yields.
     async fn collect(&self, mut read: Read) -> Result<Result<Batch, ReadError>, Status> {
         // Any stream can stall with a batch unsent, so the batches shrink as the number of streams grows.
-        let share = self.api.ingress.limits.bytes(Pool::Responses) / 8 / Arc::strong_count(&self.api.watches.streams);
+        let streams = Arc::strong_count(&self.api.watches.streams);
+        let share = self.api.ingress.limits.bytes(Pool::Responses) / 8 / streams;
         read.batch_bytes = read.batch_bytes.min(share);
         let attempt = || async {
             let batch = match read.in_window() {
@@ -108,9 +115,17 @@ impl Call {
         self.account.read_in_turn(attempt).await
     }
 
+    /// Collects a batch on the core thread, or in another thread if it is too large for that.
     async fn collect_from_store(&self, read: Read) -> Result<Result<Batch, ReadError>, Status> {
-        let (turn, inline) = (self.api.readers.watches.acquire().await, read.clone());
-        let batch = self.api.inspect(move |state| inline.in_store(View::Live(state.store()), &mut { INLINE })).await?;
+        let turn = self.api.readers.watches.acquire().await;
+        let inline = read.clone();
+        let batch = self
+            .api
+            .inspect(move |state| {
+                let mut budget = INLINE;
+                inline.in_store(View::Live(state.store()), &mut budget)
+            })
+            .await?;
         drop(turn);
         match batch {
             Err(ReadError::TooLarge) => self.scan(None, move |view, budget| read.in_store(view, budget)).await,
@@ -130,7 +145,8 @@ fn resumable(status: Status) -> Status {
     if status.code() == Code::ResourceExhausted { unavailable("is overloaded") } else { status }
 }
 
-struct Session {
+/// The watches of one client's stream, and the responses that wait to be sent.
+struct WatchStream {
     call: Call,
     id: StreamId,
     /// It never ends, because watches continue after the client has closed its sending side.
@@ -140,21 +156,32 @@ struct Session {
     /// The watches that began while this replica was cut off, so that it may have missed a change of the permissions.
     /// Each has the guard of its last check.
     provisional: HashMap<i64, (Guard, Options)>,
-    _seat: (Charge, Arc<()>),
+    /// The stream's own memory, and the clone by which it counts as open.
+    _reservation: (Charge, Arc<()>),
     /// The answers to one group of commands, and the fragments of one batch.
     responses: VecDeque<Bytes>,
 }
 
-impl Session {
-    fn open(call: Call, requests: Messages, _seat: (Charge, Arc<()>)) -> Self {
-        let (woken, admitting) = (Arc::new(Notify::new()), call.clone());
+impl WatchStream {
+    fn open(call: Call, requests: Messages, reservation: (Charge, Arc<()>)) -> Self {
+        let woken = Arc::new(Notify::new());
+        let admitting = call.clone();
         let id = call.api.watches.hub().open(Arc::clone(&woken));
         let commands = requests.map(move |request| admitting.watch_command(request?));
         let commands = commands.ready_chunks(REQUESTS_MAX).chain(stream::pending()).boxed();
-        let (charges, provisional, responses) = Default::default();
-        Session { call, id, commands, woken, charges, provisional, _seat, responses }
+        WatchStream {
+            call,
+            id,
+            commands,
+            woken,
+            charges: HashMap::new(),
+            provisional: HashMap::new(),
+            _reservation: reservation,
+            responses: VecDeque::new(),
+        }
     }
 
+    /// Returns the next response. Until there is one, it performs the hub's steps and the client's commands.
     async fn next(&mut self) -> Result<Bytes, Status> {
         loop {
             if let Some(response) = self.responses.pop_front() {
@@ -190,7 +217,8 @@ impl Session {
                 return Ok(());
             }
         };
-        let (id, api) = (read.id, &self.call.api);
+        let id = read.id;
+        let api = &self.call.api;
         match self.call.collect(read).await? {
             Ok(batch) => {
                 api.watches.hub().complete(self.id, &batch);
@@ -198,6 +226,7 @@ impl Session {
                 let responses = batch.into_responses(header);
                 let queued = self.responses.len();
                 self.responses.extend(responses.map(|response| self.call.account.hold(response)));
+                // The batch is charged before this check, which can yield. A denial takes it back.
                 if let Some(cancel_reason) = self.late_denial(id).await? {
                     self.responses.truncate(queued);
                     self.cancel(id, 0, pb::WatchResponse { cancel_reason, ..Default::default() });
@@ -215,22 +244,26 @@ impl Session {
 
     async fn execute(&mut self, commands: Vec<Result<Command, Status>>) -> Result<(), Status> {
         let commands: Vec<Command> = commands.into_iter().collect::<Result<_, _>>()?;
-        let creates = |command: &Command| matches!(command, Command::Create(..));
-        if self.call.needs_leader && commands.iter().any(creates) {
+        let creates_watch = commands.iter().any(|command| matches!(command, Command::Create(..)));
+        if self.call.needs_leader && creates_watch {
             self.call.api.leadership.require().await?;
         }
         // While there is a leader, a watch is checked against the newest permissions. Unless it names a revision, it
         // starts after every acknowledged write.
-        let is_current = !commands.iter().any(creates) || self.call.catch_up().await?;
-        let (guard, head) = (self.call.api.auth().guard(), self.call.api.head().await?);
+        let is_current = if creates_watch { self.call.catch_up().await? } else { true };
+        let guard = self.call.api.auth().guard();
+        let head = self.call.api.head().await?;
+
         for command in commands {
             match command {
                 Command::Create(options, charge) => match self.call.watch_denial(&options).await? {
                     Some(reason) => self.refuse(reason, &head),
                     None => {
-                        let provisional = (!is_current).then(|| (guard, options.clone()));
-                        let id = self.create(options, charge, &head);
-                        self.provisional.extend(id.zip(provisional));
+                        let provisional = if is_current { None } else { Some((guard, options.clone())) };
+                        let created = self.create(options, charge, &head);
+                        if let (Some(id), Some(provisional)) = (created, provisional) {
+                            self.provisional.insert(id, provisional);
+                        }
                     }
                 },
                 Command::Refuse(reason) => self.refuse(reason, &head),
@@ -242,10 +275,11 @@ impl Session {
         Ok(())
     }
 
+    /// Adds a watch and answers its request. Returns its id, unless it is refused or cancelled at once.
     fn create(&mut self, options: Options, charge: Charge, head: &Head) -> Option<i64> {
         let start = options.start;
-        let created =
-            self.call.api.watches.hub().create(self.id, options.after_compaction(head.compacted), head.revision);
+        let options = options.after_compaction(head.compacted);
+        let created = self.call.api.watches.hub().create(self.id, options, head.revision);
         let id = match created {
             Ok(id) => id,
             Err(reason) => {
@@ -256,8 +290,11 @@ impl Session {
         self.call.api.watches.created.notify_one();
         self.charges.insert(id, charge);
         self.respond(id, head.revision, pb::WatchResponse { created: true, ..Default::default() });
-        if (1..oldest_revision(head)).contains(&start) {
-            self.cancel_compacted(id, oldest_revision(head));
+
+        let oldest = oldest_revision(head);
+        let starts_too_early = (1..oldest).contains(&start);
+        if starts_too_early {
+            self.cancel_compacted(id, oldest);
             return None;
         }
         Some(id)
@@ -266,9 +303,11 @@ impl Session {
     /// Checks a provisional watch again if the users or roles have changed. Returns the reason of a denial.
     async fn late_denial(&mut self, id: i64) -> Result<Option<String>, Status> {
         let Some((guard, options)) = self.provisional.get_mut(&id) else { return Ok(None) };
-        if std::mem::replace(guard, self.call.api.auth().guard()) == *guard {
+        let newest = self.call.api.auth().guard();
+        if *guard == newest {
             return Ok(None);
         }
+        *guard = newest;
         Box::pin(self.call.watch_denial(options)).await
     }
 
@@ -282,6 +321,7 @@ impl Session {
         self.cancel(id, 0, pb::WatchResponse { compact_revision, ..Default::default() });
     }
 
+    /// Removes a watch and sends `response` as its cancellation. An unknown id gets no response.
     fn cancel(&mut self, id: i64, revision: i64, response: pb::WatchResponse) {
         self.provisional.remove(&id);
         if self.charges.remove(&id).is_some() {
@@ -296,7 +336,7 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for WatchStream {
     fn drop(&mut self) {
         self.call.api.watches.hub().close(self.id);
     }

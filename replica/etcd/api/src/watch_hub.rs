@@ -51,7 +51,10 @@ impl Watches {
     /// Returns a future that completes with the reason why streams must end.
     pub fn outage(&self) -> impl Future<Output = &'static str> + Send + use<> {
         let mut outage = self.outage.subscribe();
-        async move { outage.wait_for(Option::is_some).await.ok().and_then(|reason| *reason).unwrap_or("has stopped") }
+        async move {
+            let reason = outage.wait_for(Option::is_some).await.ok().and_then(|reason| *reason);
+            reason.unwrap_or("has stopped")
+        }
     }
 }
 
@@ -60,7 +63,8 @@ impl EtcdApi {
     pub(super) fn start_watch_hub(self: &Arc<Self>) {
         let Some(running) = self.ingress.running() else { return };
         self.watches.started.call_once(|| {
-            let (api, published) = (Arc::clone(self), running.published.clone());
+            let api = Arc::clone(self);
+            let published = running.published.clone();
             tokio::spawn(async move {
                 tokio::select! {
                     () = api.follow_store(&published) => {}
@@ -73,6 +77,7 @@ impl EtcdApi {
         });
     }
 
+    /// Feeds the hub with the store's new events, one page at a time, for as long as there are watches.
     async fn follow_store(&self, published: &Published) {
         let mut applied = published.applied.clone();
         loop {
@@ -85,13 +90,20 @@ impl EtcdApi {
                 sleep(CHECK_INTERVAL).await;
                 continue;
             };
-            let (is_last, woken) = {
+
+            let (is_caught_up, woken) = {
                 let mut hub = self.watches.hub();
                 // The hub ignores the page if a first watch has moved it meanwhile.
-                (page.is_last() && hub.wanted() == Some(from), hub.append(page))
+                let is_caught_up = page.is_last() && hub.wanted() == Some(from);
+                let woken = hub.append(page);
+                (is_caught_up, woken)
             };
-            woken.iter().for_each(|stream| stream.notify_one());
-            if is_last && applied.wait_for(|applied| *applied > height).await.is_err() {
+            for stream in &woken {
+                stream.notify_one();
+            }
+
+            // There is nothing more to read until the next block. The wait fails when the core thread has stopped.
+            if is_caught_up && applied.wait_for(|applied| *applied > height).await.is_err() {
                 return;
             }
         }
@@ -101,7 +113,9 @@ impl EtcdApi {
         loop {
             sleep(self.ingress.settings.etcd.progress_interval).await;
             let woken = self.watches.hub().tick();
-            woken.iter().for_each(|stream| stream.notify_one());
+            for stream in &woken {
+                stream.notify_one();
+            }
         }
     }
 
@@ -109,7 +123,11 @@ impl EtcdApi {
         let mut health = StreamHealth::ignoring_the_leader();
         loop {
             let outage = health.check(&self.ingress, published).err();
-            self.watches.outage.send_if_modified(|current| std::mem::replace(current, outage) != outage);
+            self.watches.outage.send_if_modified(|current| {
+                let has_changed = *current != outage;
+                *current = outage;
+                has_changed
+            });
             sleep(CHECK_INTERVAL).await;
         }
     }

@@ -55,16 +55,24 @@ impl EtcdApi {
     /// Returns whether the service has the etcd machine, even if the engine has not started.
     pub(super) fn has_machine(&self) -> bool {
         // While the log loads, clients need the status after which they try another replica.
-        self.ingress.running().map(|running| running.machine).or(self.ingress.settings.stored_machine)
-            == Some(MachineKind::Etcd)
+        let machine = match self.ingress.running() {
+            Some(running) => Some(running.machine),
+            None => self.ingress.settings.stored_machine,
+        };
+        machine == Some(MachineKind::Etcd)
     }
 
     /// Serves a request for which [`Self::serves_json`] holds.
     pub async fn serve_json(self: &Arc<Self>, request: Request<Body>, account: &Account) -> Response<Body> {
         let (request, body) = request.into_parts();
         let mut call = Call::new(self, &request.headers, &request.extensions, account);
-        call.needs_leader |= request.headers.get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
-        call.credential = request.headers.get("grpc-metadata-token").map(Credential::new).or(call.credential);
+        if request.headers.get("grpc-metadata-hasleader").is_some_and(|value| value == "true") {
+            call.needs_leader = true;
+        }
+        if let Some(token) = request.headers.get("grpc-metadata-token") {
+            call.credential = Some(Credential::new(token));
+        }
+
         let response = route(call, &request, body).await;
         let response = response.unwrap_or_else(|status| failure(&status, error_json(&status).to_string().into()));
         http::with_common_headers(&request, response)
@@ -79,6 +87,7 @@ async fn route(call: Call, request: &Parts, body: Body) -> Result<Response<Body>
         }
         return Ok(probes::answer(probe, &call, request).await);
     }
+
     let (path, method) = routes::find(request.uri.path()).ok_or_else(|| Status::not_found("Not Found"))?;
     if request.method == Method::OPTIONS {
         return Ok(http::options(&Method::POST));
@@ -87,6 +96,7 @@ async fn route(call: Call, request: &Parts, body: Body) -> Result<Response<Body>
         return Err(Status::unimplemented("Method Not Allowed"));
     }
     call.access.admit(&call.api.ingress, path).map_err(Denial::for_etcd)?;
+
     let requests = Requests::new(body, method.input(), &call.account);
     let mut tally = Tally::start(&call.api, path, &request.headers);
     if is_stream(path) {
@@ -95,7 +105,9 @@ async fn route(call: Call, request: &Parts, body: Body) -> Result<Response<Body>
     // The message holds its charge until the call has its response.
     let (message, charge) = requests.only().await.inspect_err(|status| tally.fail(status))?;
     let _charge = call.unless_waiting(charge);
-    unary_response(tally.reply(call.unary(path, tally.request(message)).await)?, &method, call.account.clone())
+    let reply = call.unary(path, tally.request(message)).await;
+    let reply = tally.reply(reply)?;
+    unary_response(reply, &method, call.account.clone())
 }
 
 /// Converts a large response only as fast as the client reads it.
@@ -106,13 +118,20 @@ fn unary_response(reply: Reply, method: &MethodDescriptor, account: Account) -> 
     if text.is_done() {
         return Ok(http::response(StatusCode::OK, JSON, first));
     }
+
     let input = input.map_ok(move |fields| account.hold(fields));
     let rest = stream::try_unfold((text, input), |(mut text, mut input)| async move {
         yield_now().await;
         if text.wants_fields() {
-            text.feed(input.try_next().await?.ok_or_else(|| Status::internal("lockstep: the response ended early"))?);
+            let fields =
+                input.try_next().await?.ok_or_else(|| Status::internal("lockstep: the response ended early"))?;
+            text.feed(fields);
         }
-        if text.is_done() { Ok(None) } else { text.next_piece().map(|piece| Some((piece, (text, input)))) }
+        if text.is_done() {
+            return Ok::<_, Status>(None);
+        }
+        let piece = text.next_piece()?;
+        Ok(Some((piece, (text, input))))
     });
     Ok(streamed(stream::iter([Ok(first)]).chain(rest)))
 }
@@ -127,18 +146,22 @@ async fn serve_stream(
     let requests = if method.is_client_streaming() {
         requests.into_stream()
     } else {
-        stream::iter([Ok(requests.only().await.inspect_err(|status| tally.fail(status))?.0)]).boxed()
+        let (message, _) = requests.only().await.inspect_err(|status| tally.fail(status))?;
+        stream::iter([Ok(message)]).boxed()
     };
-    let (output, account) = (method.output(), call.account.clone());
+    let output = method.output();
+    let account = call.account.clone();
     let responses = tally.stream(call, path, requests).await;
     let responses = responses.unwrap_or_else(|status| stream::iter([Err(status)]).boxed());
     let mut lines = responses.and_then(move |message| line(Text::new(output.clone(), account.hold(message)))).boxed();
+
     // As in etcd, an error before the first message decides the HTTP status.
     let first = match lines.next().await {
         Some(Ok(first)) => first,
         Some(Err(status)) => return Ok(failure(&status, JsonLines::error(&status))),
         None => return Ok(http::response(StatusCode::OK, JSON, Bytes::new())),
     };
+    // A later error becomes the last line.
     let rest = stream::unfold(Some(lines), |lines| async move {
         let mut lines = lines?;
         Some(match lines.next().await? {

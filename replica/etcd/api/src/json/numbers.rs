@@ -19,11 +19,14 @@ pub(super) fn is_numeric(byte: u8) -> bool {
 
 /// Returns the text that replaces a token, unless the parser reads it exactly or refuses it.
 pub(super) fn exact(token: &[u8]) -> Option<String> {
-    if token.len() <= SAFE_BYTES_MAX && token.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'-')) {
+    let is_short_integer = token.len() <= SAFE_BYTES_MAX && token.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'-'));
+    if is_short_integer {
         return None;
     }
     let token = std::str::from_utf8(token).ok()?;
     serde_json::from_str::<serde_json::Number>(token).ok()?;
+
+    // For example, `-1.250e4` has the digits 1250, of which 125 are significant. Two zeros follow them: -12500.
     let (sign, unsigned) = token.strip_prefix('-').map_or(("", token), |rest| ("-", rest));
     let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
@@ -34,13 +37,18 @@ pub(super) fn exact(token: &[u8]) -> Option<String> {
     }
     // The parser has refused a huge positive exponent.
     let exponent = exponent.parse::<i32>().unwrap_or(i32::MIN);
-    let trailing = digits.len() - digits.trim_end_matches('0').len();
-    let Ok(zeros) = usize::try_from(i64::from(exponent) + trailing as i64 - fraction.len() as i64) else {
+    let trailing_zeros = digits.len() - digits.trim_end_matches('0').len();
+    let power_of_ten = i64::from(exponent) + trailing_zeros as i64 - fraction.len() as i64;
+    let Ok(zeros) = usize::try_from(power_of_ten) else {
         return Some(FRACTION.to_owned());
     };
-    let integer = (significant.len() + zeros <= DIGITS_MAX).then(|| [sign, significant, &"0".repeat(zeros)].concat());
-    let fits = |integer: &String| integer.parse::<i64>().is_ok() || integer.parse::<u64>().is_ok();
-    Some(integer.filter(fits).unwrap_or_else(|| TOO_LARGE.to_owned()))
+
+    if significant.len() + zeros > DIGITS_MAX {
+        return Some(TOO_LARGE.to_owned());
+    }
+    let integer = [sign, significant, &"0".repeat(zeros)].concat();
+    let fits = integer.parse::<i64>().is_ok() || integer.parse::<u64>().is_ok();
+    Some(if fits { integer } else { TOO_LARGE.to_owned() })
 }
 
 #[cfg(test)]

@@ -72,7 +72,11 @@ async fn health(call: &Call, parameters: &[&str]) -> Result<(), String> {
     };
     let failed = |status: Status| format!("RANGE ERROR:{}", status.message());
     read.map_err(failed)?;
-    if !parameters.contains(&"exclude=NOSPACE") && is_full(&call.api.overview().await.map_err(failed)?.usage) {
+    if parameters.contains(&"exclude=NOSPACE") {
+        return Ok(());
+    }
+    let overview = call.api.overview().await.map_err(failed)?;
+    if is_full(&overview.usage) {
         return Err("ALARM NOSPACE".to_owned());
     }
     Ok(())
@@ -83,8 +87,10 @@ async fn run_checks(call: &Call, names: &[&str], purpose: Purpose, parameters: &
     let names: Vec<&str> = names.iter().copied().filter(|name| !is_excluded(name)).collect();
     let results = join_all(names.iter().map(|name| check(call, name, purpose))).await;
     let is_healthy = results.iter().all(Result::is_ok);
+    let is_verbose = parameters.iter().any(|parameter| parameter.split('=').next() == Some("verbose"));
+
     let mut report = String::new();
-    if !is_healthy || parameters.iter().any(|parameter| parameter.split('=').next() == Some("verbose")) {
+    if !is_healthy || is_verbose {
         report.extend(names.iter().zip(results).map(|(name, result)| match result {
             Ok(()) => format!("[+]{name} ok\n"),
             Err(status) => format!("[-]{name} failed: {}\n", status.message()),
@@ -117,7 +123,8 @@ async fn check(call: &Call, name: &str, purpose: Purpose) -> Result<(), Status> 
 /// Checks that the state can be read. A slow block has the state on all replicas at once, so a core thread that
 /// responds counts too.
 async fn read_state(call: &Call, purpose: Purpose) -> Result<(), Status> {
-    let (ingress, mut inspection) = (&call.api.ingress, pin!(call.api.inspect(|_| ())));
+    let ingress = &call.api.ingress;
+    let mut inspection = pin!(call.api.inspect(|_| ()));
     loop {
         if let Ok(result) = timeout(BLOCK_WAIT, &mut inspection).await {
             return result;
@@ -125,7 +132,11 @@ async fn read_state(call: &Call, purpose: Purpose) -> Result<(), Status> {
         if call.api.overview().await?.is_responsive {
             return Ok(());
         }
-        if !(if purpose == Purpose::Liveness { ingress.is_live() } else { ingress.is_ready() }) {
+        let may_keep_waiting = match purpose {
+            Purpose::Liveness => ingress.is_live(),
+            Purpose::Readiness => ingress.is_ready(),
+        };
+        if !may_keep_waiting {
             return Err(unresponsive());
         }
     }
@@ -134,19 +145,19 @@ async fn read_state(call: &Call, purpose: Purpose) -> Result<(), Status> {
 /// A replica can still read while it shuts down, while its disk is stalled, or while it does not vote because its log
 /// was damaged. Stopping the next replica could then cost the quorum.
 async fn check_ready(call: &Call) -> Result<(), Status> {
-    let (ingress, summary) = (&call.api.ingress, call.api.overview().await?.summary);
+    let ingress = &call.api.ingress;
+    let summary = call.api.overview().await?.summary;
     let is_standby = summary.standing == Standing::Standby;
-    if ingress.obstacle().is_none() && (summary.is_ready || (is_standby && !summary.has_stalled_disk)) {
+    let is_ready = summary.is_ready || (is_standby && !summary.has_stalled_disk);
+    if ingress.obstacle().is_none() && is_ready {
         return Ok(());
     }
     if is_standby && summary.has_stalled_disk {
         return Err(Status::unavailable("lockstep: this replica cannot write to its disk"));
     }
     let reason = ingress.readiness(&call.access).ok().and_then(|(_, reason)| reason);
-    Err(Status::unavailable(format!(
-        "lockstep: this replica is not ready{}",
-        reason.map_or_else(String::new, |it| format!(": {it}"))
-    )))
+    let detail = reason.map_or_else(String::new, |reason| format!(": {reason}"));
+    Err(Status::unavailable(format!("lockstep: this replica is not ready{detail}")))
 }
 
 fn unresponsive() -> Status {

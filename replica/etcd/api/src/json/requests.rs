@@ -124,14 +124,20 @@ impl Requests {
         Ok(None)
     }
 
+    /// Receives one JSON object, and converts it to an encoded message. The next byte must be its `{`.
     async fn read_message(&mut self) -> Result<(Bytes, Charge), Status> {
         // A gRPC message waits for its declared size. Here the body's size is the best guess, if it is known.
         let declared = std::mem::take(&mut self.declared_bytes);
         let expected = 2 * self.rest.len().max(declared.min(MESSAGE_BYTES_MAX as u64) as usize);
         let mut charge = self.account.wait(Pool::Messages, expected).await?;
-        let (mut json, mut scanner, mut rate) = (Vec::new(), Scanner::default(), ReceiveRate::of(&charge));
+
+        // Collect the bytes up to the end of the object.
+        let mut json = Vec::new();
+        let mut scanner = Scanner::default();
+        let mut rate = ReceiveRate::of(&charge);
         loop {
-            if !rate.receive(std::pin::pin!(self.has_more())).await?? {
+            let has_more = rate.receive(std::pin::pin!(self.has_more())).await??;
+            if !has_more {
                 return Err(malformed("the body ends in the middle of a JSON object"));
             }
             let end = self.rest.iter().position(|byte| scanner.ends_with(*byte));
@@ -146,9 +152,12 @@ impl Requests {
                 break;
             }
         }
+
+        // The parser's memory is charged first. Afterwards, the charge shrinks to the encoded message.
         json.shrink_to_fit();
         charge.grow(2 * json.len() + scanner.values * VALUE_BYTES).await?;
-        let (descriptor, is_small) = (self.descriptor.clone(), charge.bytes() <= INLINE_BYTES_MAX);
+        let descriptor = self.descriptor.clone();
+        let is_small = charge.bytes() <= INLINE_BYTES_MAX;
         let convert = move || {
             let message = parse(descriptor, if scanner.has_numbers { with_exact_numbers(&json) } else { json })?;
             charge.resize(message.len())?;
@@ -165,7 +174,10 @@ impl Requests {
             self.rest = Bytes::new();
             let Some(mut chunks) = self.chunks.take() else { return Ok(false) };
             match chunks.next().await {
-                Some(Ok(chunk)) => (self.rest, self.chunks) = (chunk, Some(chunks)),
+                Some(Ok(chunk)) => {
+                    self.rest = chunk;
+                    self.chunks = Some(chunks);
+                }
                 Some(Err(status)) if status.code() == Code::ResourceExhausted => return Err(status),
                 Some(Err(_)) => return Err(malformed("the body is incomplete")),
                 None => {}
@@ -193,7 +205,10 @@ impl Scanner {
             _ if self.is_escaped => self.is_escaped = false,
             b'"' => self.is_in_string = !self.is_in_string,
             _ if self.is_in_string => self.is_escaped = byte == b'\\',
-            b'{' | b'[' => (self.depth, self.values) = (self.depth + 1, self.values + 1),
+            b'{' | b'[' => {
+                self.depth += 1;
+                self.values += 1;
+            }
             b'}' | b']' => self.depth -= 1,
             b',' => self.values += 1,
             b'0'..=b'9' => self.has_numbers = true,
@@ -205,13 +220,17 @@ impl Scanner {
 
 /// Rewrites the [`numbers`] of a JSON object.
 fn with_exact_numbers(json: &[u8]) -> Vec<u8> {
-    let (mut exact, mut scanner, mut token_bytes) = (Vec::with_capacity(json.len()), Scanner::default(), 0);
+    let mut exact = Vec::with_capacity(json.len());
+    let mut scanner = Scanner::default();
+    // The length of the token at the end of `exact` that may be a number.
+    let mut token_bytes = 0;
     for byte in json {
         scanner.ends_with(*byte);
         if !scanner.is_in_string && numbers::is_numeric(*byte) {
             token_bytes += 1;
         } else if token_bytes > 0 {
-            let start = exact.len() - std::mem::take(&mut token_bytes);
+            let start = exact.len() - token_bytes;
+            token_bytes = 0;
             if let Some(number) = numbers::exact(&exact[start..]) {
                 exact.splice(start.., number.into_bytes());
             }
@@ -247,7 +266,11 @@ fn parse(descriptor: MessageDescriptor, json: Vec<u8>) -> Result<Bytes, Status> 
 fn join_base64_lines(value: &mut Value, kind: &Kind) {
     match (value, kind) {
         (Value::String(base64), Kind::Bytes) => base64.retain(|character| !matches!(character, '\r' | '\n')),
-        (Value::Array(elements), _) => elements.iter_mut().for_each(|element| join_base64_lines(element, kind)),
+        (Value::Array(elements), _) => {
+            for element in elements {
+                join_base64_lines(element, kind);
+            }
+        }
         (Value::Object(members), Kind::Message(descriptor)) => {
             for (name, member) in members {
                 if let Some(field) = descriptor.get_field_by_json_name(name).or(descriptor.get_field_by_name(name)) {

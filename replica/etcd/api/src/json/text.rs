@@ -76,9 +76,18 @@ impl Text {
     fn step(&mut self, out: &mut String) -> Option<()> {
         let object = self.objects.last_mut()?;
         if object.left == 0 {
-            out.push_str(object.previous.as_ref().map_or("{}", |last| if last.is_list() { "]}" } else { "}" }));
-            return self.objects.pop().map(drop);
+            let closing = match &object.previous {
+                // The first field would have written the opening brace.
+                None => "{}",
+                Some(last) if last.is_list() => "]}",
+                Some(_) => "}",
+            };
+            out.push_str(closing);
+            self.objects.pop();
+            return Some(());
         }
+
+        // A field starts with its key and a varint, which is either its value or its length.
         let before = self.input.len();
         let (number, wire_type) = decode_key(&mut self.input).ok()?;
         let field = object.descriptor.get_field(number)?;
@@ -90,13 +99,17 @@ impl Text {
             out.push_str(&scalar(&kind, varint)?);
             return Some(());
         }
+
         let length = usize::try_from(varint).ok()?;
         object.left = object.left.checked_sub(length)?;
         if let Kind::Message(descriptor) = kind {
             self.objects.push(Object { descriptor, left: length, previous: None });
             return Some(());
         }
-        let bytes = (length <= self.input.len()).then(|| self.input.split_to(length))?;
+        if length > self.input.len() {
+            return None;
+        }
+        let bytes = self.input.split_to(length);
         match kind {
             Kind::String => out.push_str(&Value::from(String::from_utf8_lossy(&bytes)).to_string()),
             Kind::Bytes => {
@@ -114,7 +127,11 @@ impl Object {
     /// Writes what precedes a value of this field.
     fn start_value(&mut self, field: FieldDescriptor, out: &mut String) {
         match &self.previous {
-            Some(previous) if previous.is_list() && previous.number() == field.number() => return out.push(','),
+            Some(previous) if previous.is_list() && previous.number() == field.number() => {
+                // This is a further element of the same list.
+                out.push(',');
+                return;
+            }
             Some(previous) if previous.is_list() => out.push_str("],"),
             Some(_) => out.push(','),
             None => out.push('{'),
