@@ -60,18 +60,18 @@ impl Export {
         let mut piece = Vec::new();
         match self.stage {
             Stage::Measuring => {
-                let is_measured = (0..MEASURED_PIECES).any(|_| {
-                    piece.clear();
-                    self.pass.write_pages(view, &mut piece)
-                });
-                if !is_measured {
+                if !self.measure(view) {
                     return Some(Vec::new());
                 }
+                // The second pass starts afresh, after the first pages.
                 let measured = std::mem::take(&mut self.pass).writer;
-                (piece, self.remaining_bytes, self.stage) = (measured.first_pages(), measured.bytes(), Stage::Writing);
+                piece = measured.first_pages();
+                self.remaining_bytes = measured.bytes();
+                self.stage = Stage::Writing;
             }
             Stage::Writing => {
-                if self.pass.write_pages(view, &mut piece) {
+                let is_last = self.pass.write_pages(view, &mut piece);
+                if is_last {
                     self.stage = Stage::Digest;
                 }
             }
@@ -89,6 +89,18 @@ impl Export {
     /// Returns the bytes that follow the last piece that was not empty. As in etcd, the digest does not count.
     pub fn remaining_bytes(&self) -> u64 {
         self.remaining_bytes
+    }
+
+    /// Continues the first pass for one step. Returns whether the pass is complete.
+    fn measure(&mut self, view: View<'_>) -> bool {
+        let mut discarded = Vec::new();
+        for _ in 0..MEASURED_PIECES {
+            discarded.clear();
+            if self.pass.write_pages(view, &mut discarded) {
+                return true;
+            }
+        }
+        false
     }
 }
 
@@ -110,7 +122,8 @@ impl Pass {
                 return false;
             }
             self.writer.end_bucket(name, out);
-            (self.bucket, self.entries) = (self.bucket + 1, 0);
+            self.bucket += 1;
+            self.entries = 0;
         }
         self.writer.finish(out);
         true
@@ -119,20 +132,25 @@ impl Pass {
     /// Writes events until the piece is full. Those that wait for their removal do no harm: etcd refuses to read below
     /// the compaction too, and its next one removes them.
     fn write_events(&mut self, view: View<'_>, out: &mut Vec<u8>) {
-        for event in view.events(self.last_event.unwrap_or_default()).skip(usize::from(self.last_event.is_some())) {
+        // The scan starts at the last event that was written, if there is one.
+        let already_written = if self.last_event.is_some() { 1 } else { 0 };
+        for event in view.events(self.last_event.unwrap_or_default()).skip(already_written) {
             if out.len() >= PIECE_BYTES {
                 return;
             }
-            let (kv, is_delete) = (view.key_value(&event), event.meta.is_delete());
+            let kv = view.key_value(&event);
+            let is_delete = event.meta.is_delete();
             let kv = if is_delete { pb::KeyValue { key: kv.key, ..Default::default() } } else { kv };
-            self.writer.put(event_key(event.meta.position, is_delete).into(), kv.encode_to_vec().into(), out);
+            let key = event_key(event.meta.position, is_delete);
+            self.writer.put(key.into(), kv.encode_to_vec().into(), out);
             self.last_event = Some(event.meta.position);
         }
     }
 
     /// Returns the entries of a bucket that have not been written, apart from the stored events.
     fn next_entries<'a>(&self, view: View<'a>, bucket: &str) -> Box<dyn Iterator<Item = (Bytes, Vec<u8>)> + 'a> {
-        let (head, done) = (view.head(), self.entries);
+        let head = view.head();
+        let done = self.entries;
         let entries: Vec<(Bytes, Vec<u8>)> = match bucket {
             AUTH => vec![
                 (AUTH_ENABLED.into(), vec![view.auth().enabled.into()]),
@@ -140,7 +158,8 @@ impl Pass {
             ],
             ROLES => return Box::new(view.roles().skip(done).map(|role| (role.name.clone(), role.encode_to_vec()))),
             USERS => {
-                return Box::new(view.users().skip(done).map(|it| (it.user.name.clone(), it.user.encode_to_vec())));
+                let users = view.users().skip(done);
+                return Box::new(users.map(|stored| (stored.user.name.clone(), stored.user.encode_to_vec())));
             }
             // etcdutl takes the last event for the newest revision, both in its status and to bump the revision. If
             // that has no event any more, it gets a delete of the empty key, which no client can read or watch.

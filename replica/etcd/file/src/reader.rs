@@ -46,14 +46,17 @@ impl<F: Read + Seek> Reader<F> {
             1..DIGEST_BYTES => return Err(Error::Truncated { bytes, expected: end + DIGEST_BYTES }),
             _ => return Err(Error::Corrupt("it has extra bytes at its end".to_owned())),
         }
-        let (mut digest, mut done) = (Sha256::new(), 0);
+
+        let mut digest = Sha256::new();
+        let mut done = 0;
         while done < end {
             let block = database.read(done, (end - done).min(BLOCK_BYTES) as usize)?;
             digest.update(&block);
             done += block.len() as u64;
             progress(done, end);
         }
-        if digest.finalize()[..] != database.read(end, DIGEST_BYTES as usize)? {
+        let stored_digest = database.read(end, DIGEST_BYTES as usize)?;
+        if digest.finalize()[..] != stored_digest {
             return Err(Error::Corrupt("its SHA-256 digest does not match its contents".to_owned()));
         }
         Ok(Reader(database))
@@ -107,31 +110,48 @@ impl<F: Read + Seek> Reader<F> {
         let mut newest = 1;
         self.for_each(META, &mut |entry| {
             if COMPACTIONS.contains(&entry.key) {
-                newest = parse_event_key(entry.value).ok_or_else(|| invalid("compaction", &entry))?.0.max(newest);
+                let (compacted, _) = parse_event_key(entry.value).ok_or_else(|| invalid("compaction", &entry))?;
+                newest = newest.max(compacted);
             }
             Ok(())
         })?;
-        let (mut places, mut bytes) = (BTreeMap::new(), 0);
-        let (mut deletes, mut deleted_bytes) = (BTreeSet::new(), 0);
+
+        // Replay the events. `places` locates the newest event of each key that exists, and `deletes` has the keys
+        // that the newest revision so far has deleted.
+        let mut places = BTreeMap::new();
+        let mut bytes = 0;
+        let mut deletes = BTreeSet::new();
+        let mut deleted_bytes = 0;
         self.for_each(EVENTS, &mut |entry| {
-            let event = parse_event_key(entry.key).zip(pb::KeyValue::decode(entry.value).ok());
-            let ((revision, is_delete), kv) = event.ok_or_else(|| invalid("event", &entry))?;
+            let (revision, is_delete) = parse_event_key(entry.key).ok_or_else(|| invalid("event", &entry))?;
+            let kv = pb::KeyValue::decode(entry.value).map_err(|_| invalid("event", &entry))?;
             if revision > newest {
-                (newest, deletes, deleted_bytes) = (revision, BTreeSet::new(), 0);
+                newest = revision;
+                deletes = BTreeSet::new();
+                deleted_bytes = 0;
             }
+
             let weight = INDEX_ENTRY_BYTES + kv.key.len() as u64;
-            if is_delete && revision == newest && !kv.key.is_empty() && deleted_bytes <= bytes_max {
+            // A delete of the empty key only holds a revision. An export can end with one.
+            let is_newest_delete = is_delete && revision == newest && !kv.key.is_empty();
+            if is_newest_delete && deleted_bytes <= bytes_max {
                 deleted_bytes += weight;
                 deletes.insert(Bytes::copy_from_slice(&kv.key));
             }
+
             if is_delete {
-                bytes -= places.remove(&*kv.key).map_or(0, |_| weight);
+                if places.remove(&*kv.key).is_some() {
+                    bytes -= weight;
+                }
             } else if entry.value.is_empty() {
                 // `etcdutl snapshot restore --bump-revision` leaves such an entry, only to hold a revision.
             } else if kv.mod_revision != revision || kv.key.is_empty() {
                 return Err(invalid("event", &entry));
-            } else if places.insert(kv.key.to_vec(), (entry.offset, entry.value.len())).is_none() {
-                bytes += weight;
+            } else {
+                let replaced = places.insert(kv.key.to_vec(), (entry.offset, entry.value.len()));
+                if replaced.is_none() {
+                    bytes += weight;
+                }
             }
             if bytes > bytes_max {
                 return Err(Error::TooLarge(format!(
@@ -141,6 +161,7 @@ impl<F: Read + Seek> Reader<F> {
             }
             Ok(())
         })?;
+
         let deletes = (deleted_bytes <= bytes_max).then_some(deletes);
         Ok(Keys { database: self.0, revision: newest, deletes, places: places.into_values() })
     }
@@ -152,15 +173,19 @@ impl<F: Read + Seek> Reader<F> {
         kind: &str,
         describe: fn(&M) -> (&[u8], usize),
     ) -> Result<Vec<M>, Error> {
-        let (mut messages, mut bytes) = (Vec::new(), 0);
+        let mut messages = Vec::new();
+        let mut bytes = 0;
         self.for_each(bucket, &mut |entry| {
             if entry.value.len() > ACCOUNT_BYTES_MAX {
                 let name = quote_key(entry.key);
                 return Err(Error::TooLarge(format!("the {kind} {name} has more than {ACCOUNT_BYTES_MAX} bytes")));
             }
-            let message = M::decode(entry.value).ok().filter(|message| describe(message).0 == entry.key);
-            let message = message.ok_or_else(|| invalid(kind, &entry))?;
-            bytes += entry.value.len() + (1 + describe(&message).1) * PART_BYTES;
+            let message = M::decode(entry.value).map_err(|_| invalid(kind, &entry))?;
+            let (name, parts) = describe(&message);
+            if name != entry.key {
+                return Err(invalid(kind, &entry));
+            }
+            bytes += entry.value.len() + (1 + parts) * PART_BYTES;
             if bytes > ACCOUNTS_BYTES_MAX {
                 return Err(Error::TooLarge(format!(
                     "its {kind}s need more than {ACCOUNTS_BYTES_MAX} bytes of memory"
@@ -175,7 +200,8 @@ impl<F: Read + Seek> Reader<F> {
     fn for_each(&mut self, bucket: &str, visit: &mut dyn FnMut(Entry<'_>) -> Result<(), Error>) -> Result<(), Error> {
         let result = self.0.bucket(bucket).and_then(|bucket| self.0.for_each(bucket, visit));
         // A running member reuses pages, which looks like corruption.
-        self.0.check_unchanged().and(result)
+        self.0.check_unchanged()?;
+        result
     }
 }
 
@@ -210,9 +236,14 @@ impl<F: Read + Seek> Keys<F> {
     /// # Errors
     /// The file is unreadable or has changed. Only the call that returns `None` is sure to notice a change.
     pub fn read(&mut self) -> Result<Option<pb::KeyValue>, Error> {
-        let Some((offset, bytes)) = self.places.next() else { return self.database.check_unchanged().map(|()| None) };
+        let Some((offset, bytes)) = self.places.next() else {
+            self.database.check_unchanged()?;
+            return Ok(None);
+        };
+        let event = self.database.read(offset, bytes)?;
         // It has been decoded before.
-        pb::KeyValue::decode(&*self.database.read(offset, bytes)?).map(Some).map_err(|_| Error::Changed)
+        let kv = pb::KeyValue::decode(&*event).map_err(|_| Error::Changed)?;
+        Ok(Some(kv))
     }
 }
 

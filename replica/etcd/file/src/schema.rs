@@ -57,5 +57,6 @@ pub(crate) fn parse_event_key(key: &[u8]) -> Option<(i64, bool)> {
         b"t" => true,
         _ => return None,
     };
-    Some((i64::from_be_bytes(*revision), is_delete)).filter(|(revision, _)| *revision >= 0)
+    let revision = i64::from_be_bytes(*revision);
+    (revision >= 0).then_some((revision, is_delete))
 }

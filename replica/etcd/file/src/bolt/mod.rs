@@ -47,8 +47,9 @@ impl Meta {
     const BYTES: usize = 64;
 
     fn encode(self) -> Vec<u8> {
+        let counter = 0;
         // Without a list of free pages, bbolt derives one. That is how etcd uses it.
-        let (counter, free_list) = (0, u64::MAX);
+        let free_list = u64::MAX;
         let numbers = [self.page_bytes.into(), self.root, counter, free_list, self.pages, self.transaction];
         let mut out = [&SIGNATURE, numbers.map(u64::to_le_bytes).as_flattened()].concat();
         out.extend(fnv(&out).to_le_bytes());
@@ -59,7 +60,8 @@ impl Meta {
     fn decode(bytes: &[u8; Meta::BYTES]) -> Option<Self> {
         let field = |index: usize| number(&bytes[8 * index..][..8]);
         let meta = Meta { page_bytes: field(1) as u32, root: field(2), pages: field(5), transaction: field(6) };
-        (field(7) == fnv(&bytes[..56])).then_some(meta)
+        let has_valid_checksum = field(7) == fnv(&bytes[..56]);
+        has_valid_checksum.then_some(meta)
     }
 }
 

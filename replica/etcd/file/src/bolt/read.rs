@@ -68,7 +68,8 @@ impl<F: Read + Seek> Database<F> {
 
     pub fn read(&mut self, offset: u64, bytes: usize) -> Result<Vec<u8>, Error> {
         let mut buffer = vec![0; bytes];
-        read_at(&mut self.file, offset, &mut buffer).map(|()| buffer)
+        read_at(&mut self.file, offset, &mut buffer)?;
+        Ok(buffer)
     }
 
     /// Finds a bucket that must exist.
@@ -94,22 +95,27 @@ impl<F: Read + Seek> Database<F> {
         let mut walk = Walk { visit, pages_left: self.meta.pages, last_key: Vec::new() };
         match bucket {
             Bucket::Paged(root) => self.descend(root, 1, &mut walk),
-            Bucket::Inline { offset, bytes } => match walk.node(&self.read(offset, bytes)?, offset)?[..] {
-                [] => Ok(()),
-                _ => Err(malformed(offset)),
-            },
+            Bucket::Inline { offset, bytes } => {
+                let children = walk.node(&self.read(offset, bytes)?, offset)?;
+                // An inline bucket must be a leaf.
+                if children.is_empty() { Ok(()) } else { Err(malformed(offset)) }
+            }
         }
     }
 
+    /// Visits the entries below the node at a page.
     fn descend(&mut self, page: u64, depth: usize, walk: &mut Walk<'_>) -> Result<(), Error> {
         let page_bytes = u64::from(self.meta.page_bytes);
         if !(META_PAGES..self.meta.pages).contains(&page) {
             return Err(Error::Corrupt(format!("it refers to page {page}, but has {} pages", self.meta.pages)));
         }
+
+        // The header in the first page gives the node's own page number and its size.
         let offset = page * page_bytes;
         let mut node = self.read(offset, page_bytes as usize)?;
         let pages = 1 + number(&node[12..HEADER_BYTES]);
-        if number(&node[..8]) != page || pages > self.meta.pages - page {
+        let own_page = number(&node[..8]);
+        if own_page != page || pages > self.meta.pages - page {
             return Err(malformed(offset));
         }
         if depth > DEPTH_MAX || pages > walk.pages_left {
@@ -118,13 +124,17 @@ impl<F: Read + Seek> Database<F> {
         if pages * page_bytes > NODE_BYTES_MAX {
             return Err(Error::TooLarge(format!("the entries at page {page} have more than {NODE_BYTES_MAX} bytes")));
         }
+
         walk.pages_left -= pages;
         if pages > 1 {
             node = self.read(offset, (pages * page_bytes) as usize)?;
         }
         let children = walk.node(&node, offset)?;
         drop(node);
-        children.into_iter().try_for_each(|child| self.descend(child, depth + 1, walk))
+        for child in children {
+            self.descend(child, depth + 1, walk)?;
+        }
+        Ok(())
     }
 }
 
@@ -132,18 +142,26 @@ impl Walk<'_> {
     /// Visits the entries of a leaf, or returns the children of a branch. `offset` is the node's place in the file.
     fn node(&mut self, node: &[u8], offset: u64) -> Result<Vec<u64>, Error> {
         let part = |start: u64, bytes: u64| {
-            let range = usize::try_from(start).ok().zip(usize::try_from(start + bytes).ok());
-            range.and_then(|(start, end)| node.get(start..end)).ok_or_else(|| malformed(offset))
+            let (Ok(start), Ok(end)) = (usize::try_from(start), usize::try_from(start + bytes)) else {
+                return Err(malformed(offset));
+            };
+            node.get(start..end).ok_or_else(|| malformed(offset))
         };
-        let (kind, count) = (number(part(8, 2)?) as u16, number(part(10, 2)?));
-        if kind != LEAF && (kind != BRANCH || count == 0) {
+        let kind = number(part(8, 2)?) as u16;
+        let count = number(part(10, 2)?);
+        let is_valid = kind == LEAF || (kind == BRANCH && count > 0);
+        if !is_valid {
             return Err(malformed(offset));
         }
+
         let element_start = |index: u64| HEADER_BYTES as u64 + index * ELEMENT_BYTES as u64;
-        let (mut children, mut key_start) = (Vec::new(), element_start(count));
+        let mut children = Vec::new();
+        // The first key follows the table of elements.
+        let mut key_start = element_start(count);
         for index in 0..count {
             let element = part(element_start(index), ELEMENT_BYTES as u64)?;
             let fields = [0, 4, 8, 12].map(|start| number(&element[start..][..4]));
+            // The element of a branch has neither flags nor a value.
             let [flags, distance, key_bytes, value_bytes] =
                 if kind == LEAF { fields } else { [0, fields[0], fields[1], 0] };
             // bbolt leaves no gaps, so this notices most damage to a count or a size.
@@ -151,8 +169,10 @@ impl Walk<'_> {
                 return Err(malformed(offset));
             }
             let value_start = key_start + key_bytes;
-            let (key, value) = (part(key_start, key_bytes)?, part(value_start, value_bytes)?);
+            let key = part(key_start, key_bytes)?;
+            let value = part(value_start, value_bytes)?;
             key_start = value_start + value_bytes;
+
             if kind == BRANCH {
                 children.push(number(&element[8..]));
                 continue;
@@ -161,7 +181,8 @@ impl Walk<'_> {
                 return Err(Error::Corrupt(format!("the keys at byte {offset} are out of order")));
             }
             key.clone_into(&mut self.last_key);
-            (self.visit)(Entry { key, value, offset: offset + value_start, is_bucket: flags == u64::from(IS_BUCKET) })?;
+            let is_bucket = flags == u64::from(IS_BUCKET);
+            (self.visit)(Entry { key, value, offset: offset + value_start, is_bucket })?;
         }
         Ok(children)
     }
@@ -169,19 +190,28 @@ impl Walk<'_> {
 
 /// Returns the newer of the two states. bbolt would ignore a damaged one, and thus lose a transaction without notice.
 fn newest_meta(file: &mut (impl Read + Seek), file_bytes: u64) -> Result<Meta, Error> {
-    let mut read = |page_offset: u64| {
-        let (offset, mut bytes) = (page_offset + HEADER_BYTES as u64, [0; Meta::BYTES]);
-        let is_present = offset + Meta::BYTES as u64 <= file_bytes;
-        is_present.then(|| read_at(file, offset, &mut bytes).map(|()| bytes)).transpose()
+    let mut read = |page_offset: u64| -> Result<Option<[u8; Meta::BYTES]>, Error> {
+        let offset = page_offset + HEADER_BYTES as u64;
+        if offset + Meta::BYTES as u64 > file_bytes {
+            return Ok(None);
+        }
+        let mut bytes = [0; Meta::BYTES];
+        read_at(file, offset, &mut bytes)?;
+        Ok(Some(bytes))
     };
     let decode = |bytes| {
         let is_possible = |meta: &Meta| meta.page_bytes.is_power_of_two() && (512..=1 << 20).contains(&meta.page_bytes);
         Meta::decode(&bytes).filter(is_possible).ok_or_else(|| Error::Corrupt("its header is damaged".to_owned()))
     };
-    let first = decode(read(0)?.filter(|bytes| bytes.starts_with(&SIGNATURE)).ok_or(Error::Foreign)?)?;
+
+    let first = match read(0)? {
+        Some(bytes) if bytes.starts_with(&SIGNATURE) => decode(bytes)?,
+        _ => return Err(Error::Foreign),
+    };
     // The caller reports a file that ends before the second page as truncated.
-    let second = read(first.page_bytes.into())?.map(decode).transpose()?;
-    Ok(second.filter(|second| second.transaction > first.transaction).unwrap_or(first))
+    let Some(bytes) = read(first.page_bytes.into())? else { return Ok(first) };
+    let second = decode(bytes)?;
+    Ok(if second.transaction > first.transaction { second } else { first })
 }
 
 fn read_at(file: &mut (impl Read + Seek), offset: u64, buffer: &mut [u8]) -> Result<(), Error> {

@@ -1,5 +1,15 @@
 //! Writes a database from sorted entries, front to back. Each node follows its children, so only the unfinished node
 //! of each level is in memory.
+//!
+//! For example, a database with one bucket of two leaves has these pages. They are written from page 2 on.
+//!
+//! ```text
+//! page 0, 1   meta     root at page 5
+//! page 2      leaf     a b c d
+//! page 3      leaf     e f
+//! page 4      branch   a at page 2, e at page 3
+//! page 5      leaf     the bucket's name, and its root at page 4
+//! ```
 
 use bytes::Bytes;
 
@@ -77,7 +87,10 @@ impl Writer {
 
     /// Writes the last pages.
     pub fn finish(&mut self, out: &mut Vec<u8>) {
-        std::mem::take(&mut self.buckets).into_iter().for_each(|bucket| self.add(0, bucket, out));
+        // The buckets are the entries of the top tree.
+        for bucket in std::mem::take(&mut self.buckets) {
+            self.add(0, bucket, out);
+        }
         self.root = self.end_tree(out);
     }
 
@@ -99,15 +112,19 @@ impl Writer {
         out
     }
 
+    /// Adds an element to the unfinished node of a level. If that node is full, it is written first.
     fn add(&mut self, level: usize, element: Element, out: &mut Vec<u8>) {
         if level == self.levels.len() {
             self.levels.push(Node::of(Vec::new()));
         }
         let node = &mut self.levels[level];
-        let may_end = node.elements.len() >= NODE_ELEMENTS_MIN || (level == 0 && node.bytes >= LARGE_LEAF_BYTES);
-        if may_end && node.bytes + element.bytes() > node.bytes.next_multiple_of(PAGE_BYTES) {
+        let is_leaf = level == 0;
+        let may_end = node.elements.len() >= NODE_ELEMENTS_MIN || (is_leaf && node.bytes >= LARGE_LEAF_BYTES);
+        let needs_another_page = node.bytes + element.bytes() > node.bytes.next_multiple_of(PAGE_BYTES);
+        if may_end && needs_another_page {
             // bbolt panics on a branch with one child, so the next branch takes over one from this.
-            let kept = node.elements.split_off(node.elements.len() - usize::from(level > 0));
+            let taken_over = if is_leaf { 0 } else { 1 };
+            let kept = node.elements.split_off(node.elements.len() - taken_over);
             let full = std::mem::replace(node, Node::of(kept));
             self.end_node(level, full.elements, out);
         }
@@ -134,21 +151,31 @@ impl Writer {
         self.write_node(level, root.unwrap_or_default(), out)
     }
 
+    /// Writes a node at the next free pages, and returns the first of them.
     fn write_node(&mut self, level: usize, elements: Vec<Element>, out: &mut Vec<u8>) -> u64 {
         let Node { elements, bytes } = Node::of(elements);
-        let (page, pages, start) = (self.next_page, bytes.div_ceil(PAGE_BYTES), out.len());
-        write_header(page, if level == 0 { LEAF } else { BRANCH }, elements.len(), pages, out);
+        let page = self.next_page;
+        let pages = bytes.div_ceil(PAGE_BYTES);
+        let start = out.len();
+        let kind = if level == 0 { LEAF } else { BRANCH };
+        write_header(page, kind, elements.len(), pages, out);
+
+        // Write the table. Each element has the distance from its own start to its key.
         let mut distance = elements.len() * ELEMENT_BYTES;
         for element in &elements {
-            let (key, value) = (element.key.len(), element.bytes() - ELEMENT_BYTES - element.key.len());
+            let key_bytes = element.key.len();
+            let value_bytes = element.bytes() - ELEMENT_BYTES - key_bytes;
             let fields = match element.target {
-                Target::Value(_) => [0, distance as u32, key as u32, value as u32],
-                Target::Bucket { .. } => [IS_BUCKET, distance as u32, key as u32, value as u32],
-                Target::Child { page } => [distance as u32, key as u32, page as u32, (page >> 32) as u32],
+                Target::Value(_) => [0, distance as u32, key_bytes as u32, value_bytes as u32],
+                Target::Bucket { .. } => [IS_BUCKET, distance as u32, key_bytes as u32, value_bytes as u32],
+                Target::Child { page } => [distance as u32, key_bytes as u32, page as u32, (page >> 32) as u32],
             };
             out.extend_from_slice(fields.map(u32::to_le_bytes).as_flattened());
-            distance = distance + key + value - ELEMENT_BYTES;
+            // The next key follows this value, and the next element is one element closer.
+            distance = distance + key_bytes + value_bytes - ELEMENT_BYTES;
         }
+
+        // Write the keys and values.
         for Element { key, target } in &elements {
             out.extend_from_slice(key);
             match target {
