@@ -26,6 +26,7 @@ impl<T> Cache<T> {
         Cache { entries: Vec::new(), in_use: [None; 2] }
     }
 
+    /// Returns the code's entry, which becomes the most recently requested one.
     pub fn get(&mut self, id: CodeId) -> Option<&Entry<T>> {
         let position = self.position(id)?;
         self.entries[position..].rotate_left(1);
@@ -53,14 +54,23 @@ impl<T> Cache<T> {
 
     /// Records a result, and returns the entry that had to make room.
     pub fn insert(&mut self, id: CodeId, result: Result<T, String>, now: Instant) -> Option<Entry<T>> {
-        let delay = match self.position(id).map(|position| self.entries.remove(position).1) {
+        let previous = self.position(id).map(|position| self.entries.remove(position).1);
+        let delay = match previous {
             Some(Entry::Failed { delay, .. }) => (delay * 2).min(RETRY_MAX),
             _ => RETRY_MIN,
         };
-        let entry = result.map_or_else(|error| Entry::Failed { error, retry_at: now + delay, delay }, Entry::Ready);
+        let entry = match result {
+            Ok(program) => Entry::Ready(program),
+            Err(error) => Entry::Failed { error, retry_at: now + delay, delay },
+        };
         self.entries.push((id, entry));
-        let unused = self.entries.iter().position(|(id, _)| !self.in_use.contains(&Some(*id)))?;
-        (self.entries.len() > CAPACITY).then(|| self.entries.remove(unused).1)
+
+        if self.entries.len() <= CAPACITY {
+            return None;
+        }
+        let oldest_unused = self.entries.iter().position(|(id, _)| !self.in_use.contains(&Some(*id)))?;
+        let (_, evicted) = self.entries.remove(oldest_unused);
+        Some(evicted)
     }
 
     fn position(&self, id: CodeId) -> Option<usize> {

@@ -69,7 +69,10 @@ impl Call<'_> {
     /// Describes the handler for the log.
     fn handler(self) -> String {
         let named = |kind, bytes: &[u8]| format!("{kind} {}", Escaped { bytes, limit: HANDLER_NAME_BYTES_MAX });
-        let routed = |kind, request| route::of(request).map_or(String::from(kind), |name| named(kind, name.as_bytes()));
+        let routed = |kind, request| match route::of(request) {
+            Some(name) => named(kind, name.as_bytes()),
+            None => String::from(kind),
+        };
         match self {
             Call::Apply(request) => routed("call", request),
             Call::Query(request) => routed("query", request),
@@ -124,6 +127,7 @@ impl Guest {
         // Wasmtime's own accounting of copied bytes varies with its version.
         store.set_hostcall_fuel(usize::MAX);
         store.data_mut().steps_max = START_STEPS;
+
         let instantiate = |store: &mut Store<Host>| {
             let instance = program.linked.instantiate(&mut *store)?;
             let [apply, query, on_timer, migrate, swap_steps] = &program.exports;
@@ -136,19 +140,26 @@ impl Guest {
                 swap_steps: instance.get_typed_func(&mut *store, swap_steps)?,
                 restore_globals: program
                     .restore_export
-                    .map(|it| instance.get_typed_func(&mut *store, it))
+                    .map(|export| instance.get_typed_func(&mut *store, export))
                     .transpose()?,
             };
-            let (left,) = exports.swap_steps.call(store, (limits.steps as i64,))?;
-            wasmtime::Result::<_>::Ok((exports, START_STEPS.saturating_sub_signed(left)))
+            // The counter began at `START_STEPS`, so what is missing from it is the cost of the start functions.
+            let (steps_left,) = exports.swap_steps.call(store, (limits.steps as i64,))?;
+            let guest_steps = START_STEPS.saturating_sub_signed(steps_left);
+            wasmtime::Result::<_>::Ok((exports, guest_steps))
         };
         let (memories, instantiated) = memories.lend(|| instantiate(&mut store));
         store.data_mut().memories = memories;
+
         match instantiated {
-            Ok((exports, steps)) => {
+            Ok((exports, guest_steps)) => {
                 let host = store.data();
-                let start =
-                    Start { limits, steps: steps + host.steps, is_silent: steps == 0, memory_left: host.memory_left() };
+                let start = Start {
+                    limits,
+                    steps: guest_steps + host.steps,
+                    is_silent: guest_steps == 0,
+                    memory_left: host.memory_left(),
+                };
                 let sees_last_response = program.world.level >= FeatureLevel::ATTEMPTS;
                 Ok(Guest { store, exports, start, budget: limits.steps, is_interrupted: false, sees_last_response })
             }
@@ -184,11 +195,13 @@ impl Guest {
     pub fn restore(&mut self) -> bool {
         let Some(restore_globals) = self.exports.restore_globals else { return false };
         let has_grown = self.store.data().memory_left() != self.start.memory_left;
-        self.start.is_silent
-            && !self.is_interrupted
-            && !has_grown
-            && restore_globals.call(&mut self.store, ()).is_ok()
-            && self.host().memories.restore().is_ok()
+        if !self.start.is_silent || self.is_interrupted || has_grown {
+            return false;
+        }
+        if restore_globals.call(&mut self.store, ()).is_err() {
+            return false;
+        }
+        self.host().memories.restore().is_ok()
     }
 
     pub fn into_memories(self) -> Memories {
@@ -210,52 +223,88 @@ impl Guest {
         Ok((result, steps))
     }
 
+    /// Sets up the counters and the host for a call, runs its export, and adds up its steps.
     fn enter(&mut self, context: &Context, call: Call<'_>, budget: u64) -> wasmtime::Result<(Returned<Vec<u8>>, u64)> {
         let Guest { store, exports, .. } = self;
-        if mem::replace(&mut self.budget, budget) != budget {
+        // The previous call has refilled the guest's counter with its own budget, which is usually this one too.
+        let previous_budget = mem::replace(&mut self.budget, budget);
+        if previous_budget != budget {
             exports.swap_steps.call(&mut *store, (budget as i64,))?;
         }
+
         let host = store.data_mut();
-        (host.sequence, host.steps, host.steps_max) = (context.sequence, 0, budget);
+        host.sequence = context.sequence;
+        host.steps = 0;
+        host.steps_max = budget;
         host.has_client = matches!(call, Call::Apply(_) | Call::Query(_));
         host.answer_details = match call {
-            Call::Answer(answer, _) => (
-                answer.details.as_ref().map_or(0, |it| it.attempts),
-                answer.is_uncertain(),
-                answer.last_response().map_or(0, |it| it.status),
-            ),
+            Call::Answer(answer, _) => {
+                let attempts = answer.details.as_ref().map_or(0, |details| details.attempts);
+                let last_status = answer.last_response().map_or(0, |response| response.status);
+                (attempts, answer.is_uncertain(), last_status)
+            }
             _ => (0, false, 0),
         };
-        let (sequence, version) = (context.sequence, context.version);
-        let context = GuestContext { sequence, time_ms: context.log_time.as_millis(), seed: context.seed(), version };
+        let context = GuestContext {
+            sequence: context.sequence,
+            time_ms: context.log_time.as_millis(),
+            seed: context.seed(),
+            version: context.version,
+        };
+
         let no_reply = |(result,): Returned<()>| result.map(|()| Vec::new());
-        let (result, input) = match call {
-            Call::Apply(request) => (exports.apply.call(&mut *store, (context, request.to_vec()))?.0, request.len()),
-            Call::Query(request) => (exports.query.call(&mut *store, (context, request.to_vec()))?.0, request.len()),
-            Call::Timer(name) => (no_reply(exports.on_timer.call(&mut *store, (context, name.to_vec()))?), name.len()),
-            Call::Migrate => (no_reply(exports.migrate.call(&mut *store, (context,))?), 0),
+        let (result, input_bytes) = match call {
+            Call::Apply(request) => {
+                let (result,) = exports.apply.call(&mut *store, (context, request.to_vec()))?;
+                (result, request.len())
+            }
+            Call::Query(request) => {
+                let (result,) = exports.query.call(&mut *store, (context, request.to_vec()))?;
+                (result, request.len())
+            }
+            Call::Timer(name) => {
+                let returned = exports.on_timer.call(&mut *store, (context, name.to_vec()))?;
+                (no_reply(returned), name.len())
+            }
+            Call::Migrate => {
+                let returned = exports.migrate.call(&mut *store, (context,))?;
+                (no_reply(returned), 0)
+            }
             Call::Answer(answer, tag) => {
-                let (status, failure) =
-                    answer.result.as_ref().map_or_else(|reason| (0, &**reason), |it| (it.status, ""));
-                let response = answer.last_response().filter(|_| status != 0 || self.sees_last_response);
-                let (headers, body) = response.map_or((&[][..], &[][..]), |it| (&it.headers[..], &it.body[..]));
+                // The status 0 tells the guest that the delivery has failed.
+                let (status, failure) = match &answer.result {
+                    Ok(response) => (response.status, ""),
+                    Err(reason) => (0, &**reason),
+                };
+                let shows_response = status != 0 || self.sees_last_response;
+                let (headers, body) = match answer.last_response() {
+                    Some(response) if shows_response => (&response.headers[..], &response.body[..]),
+                    _ => (&[][..], &[][..]),
+                };
                 let arguments = (context, answer.key.id, &*answer.destination, tag, status, headers, body, failure);
                 let function = exports.instance.get_typed_func(&mut *store, "on-answer")?;
-                (no_reply(function.call(&mut *store, arguments)?), answer.bytes() + tag.len())
+                let returned = function.call(&mut *store, arguments)?;
+                (no_reply(returned), answer.bytes() + tag.len())
             }
             Call::Backfill(name, entry) => {
                 let function = exports.instance.get_typed_func(&mut *store, "backfill")?;
-                let bytes = entry.map_or(0, |(key, value)| key.len() + value.len());
-                (no_reply(function.call(&mut *store, (context, name, entry))?), bytes)
+                let entry_bytes = entry.map_or(0, |(key, value)| key.len() + value.len());
+                let returned = function.call(&mut *store, (context, name, entry))?;
+                (no_reply(returned), entry_bytes)
             }
             Call::Describe => {
                 let function = exports.instance.get_typed_func::<_, Returned<Vec<u8>>>(&mut *store, "describe")?;
-                (function.call(&mut *store, (context,))?.0, 0)
+                let (result,) = function.call(&mut *store, (context,))?;
+                (result, 0)
             }
         };
-        let (left,) = exports.swap_steps.call(&mut *store, (budget as i64,))?;
+
+        // One swap reads the counter and refills it for the next call. The guest and the host have counted separately
+        // so far, so the call can still fail here, when their sum exceeds the budget.
+        let (steps_left,) = exports.swap_steps.call(&mut *store, (budget as i64,))?;
+        let guest_steps = budget.saturating_sub_signed(steps_left);
         let (Ok(output) | Err(output)) = &result;
-        store.data_mut().charge(CALL_STEPS + budget.saturating_sub_signed(left), input + output.len())?;
+        store.data_mut().charge(CALL_STEPS + guest_steps, input_bytes + output.len())?;
         Ok(((result,), store.data().steps))
     }
 }
@@ -263,13 +312,18 @@ impl Guest {
 /// Decides what an error from guest code means, and logs it. The store is useless afterwards.
 fn explain(store: &mut Store<Host>, program: &Program, call: Call<'_>, error: &wasmtime::Error) -> Stop {
     store.data_mut().access = Access::None;
-    let trap = error.downcast_ref::<Trap>();
-    if error.is::<LocalFault>() || error.is::<OutOfMemory>() || trap == Some(&Trap::StackOverflow) {
+
+    // The native stack is a resource of this replica. Only the injected depth counter ends a recursion on all alike.
+    let is_native_overflow = error.downcast_ref::<Trap>() == Some(&Trap::StackOverflow);
+    if error.is::<LocalFault>() || error.is::<OutOfMemory>() || is_native_overflow {
         return Stop::Fault(LocalFault(error.root_cause().to_string()));
     }
+
+    // A host function returns its failure as the error. A counter can only trap, so the innermost frame names it.
     let frames = error.downcast_ref::<WasmBacktrace>().map_or(&[][..], WasmBacktrace::frames);
-    let exceeded = frames.first().and_then(trapped::exceeded_limit).map(Failure::from);
-    let failure = error.downcast_ref::<Failure>().cloned().or(exceeded);
+    let exceeded_limit = frames.first().and_then(trapped::exceeded_limit).map(Failure::from);
+    let failure = error.downcast_ref::<Failure>().cloned().or(exceeded_limit);
+
     let admission = store.data().log.admit(LogKind::Trap);
     if admission != Admission::Nothing {
         let cause = match &failure {
@@ -281,10 +335,19 @@ fn explain(store: &mut Store<Host>, program: &Program, call: Call<'_>, error: &w
             // The guest trapped, or broke a rule of the canonical ABI.
             None => format!("{}: {}", FailureCode::Trapped.description(), error.root_cause()),
         };
-        let stack = (admission == Admission::LineAndStack).then(|| stack::find(store, &program.stack_sources, error));
-        let (Host { log, sequence, .. }, stack) = (store.data(), &stack.unwrap_or_default());
-        let (handler, text) = (&call.handler(), cause.as_bytes());
-        log.write(&LogLine { kind: LogKind::Trap, sequence: *sequence, handler, stack, text });
+        let stack = if admission == Admission::LineAndStack {
+            stack::find(store, &program.stack_sources, error)
+        } else {
+            Vec::new()
+        };
+        let host = store.data();
+        host.log.write(&LogLine {
+            kind: LogKind::Trap,
+            sequence: host.sequence,
+            handler: &call.handler(),
+            stack: &stack,
+            text: cause.as_bytes(),
+        });
     }
     Stop::Failed(failure.unwrap_or_else(|| FailureCode::Trapped.into()))
 }

@@ -39,12 +39,15 @@ impl WasmInstance {
     /// Takes a guest. Its cost counts for the block, but not for the call that happens to come first.
     fn start(&mut self, context: &Context, call: Call<'_>) -> Result<Guest, Stop> {
         let started = self.program.take_guest(self.limits, &self.log, context.sequence, call);
-        self.steps += self.program.instantiation_steps + started.as_ref().map_or(START_STEPS, Guest::start_steps);
+        // A start that has failed costs its whole budget.
+        let start_steps = started.as_ref().map_or(START_STEPS, Guest::start_steps);
+        self.steps += self.program.instantiation_steps + start_steps;
         let mut guest = started?;
         guest.host().caller = self.caller.clone();
         Ok(guest)
     }
 
+    /// Returns the guest to the program, which restores or replaces it before the next use.
     fn end(&mut self) {
         if let Some(guest) = self.guest.take() {
             self.program.put_back(guest);
@@ -66,6 +69,8 @@ impl WasmInstance {
                 self.guest.insert(guest)
             }
         };
+
+        // The store owns its host and cannot borrow, so the transaction moves there for the duration of the call.
         let host = guest.host();
         host.access = match &mut state {
             State::Read(store) => Access::Read(store.share()),
@@ -81,6 +86,7 @@ impl WasmInstance {
         if let State::Write(transaction) = state {
             mem::swap(transaction, &mut host.transaction);
         }
+
         let result = match returned {
             Ok((result, steps)) => {
                 self.steps += steps;
@@ -93,12 +99,14 @@ impl WasmInstance {
                 Err(stop)
             }
         };
+        // A deferred refusal replaces what the guest has made of the call, but must not hide a fault of this replica.
         match (result, refusal) {
             (Ok(_) | Err(Stop::Failed(_)), Some(refusal)) => Err(Stop::Failed(refusal)),
             (result, _) => result,
         }
     }
 
+    /// Makes a call, and panics on a fault of this replica.
     fn execute(&mut self, context: &Context, call: Call<'_>, state: State<'_>) -> Result<Bytes, Failure> {
         self.try_call(context, call, state).map_err(|stop| match stop {
             Stop::Failed(failure) => failure,

@@ -52,7 +52,8 @@ pub(crate) struct Escaped<'a> {
 
 impl Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for chunk in self.bytes[..self.bytes.len().min(self.limit)].utf8_chunks() {
+        let shown = &self.bytes[..self.bytes.len().min(self.limit)];
+        for chunk in shown.utf8_chunks() {
             for character in chunk.valid().chars() {
                 match character.is_control() {
                     true => character.escape_default().fmt(f)?,
@@ -130,7 +131,8 @@ impl RateLimit {
     /// Decides on a line. The first of each second also returns the number of lines that were dropped before it.
     fn admit(&mut self, now: Instant) -> (Admission, u64) {
         let mut dropped = 0;
-        if self.window_start.is_none_or(|start| now.duration_since(start) >= Duration::from_secs(1)) {
+        let is_new_window = self.window_start.is_none_or(|start| now.duration_since(start) >= Duration::from_secs(1));
+        if is_new_window {
             dropped = self.lines.saturating_sub(LINES_PER_SECOND);
             *self = RateLimit { window_start: Some(now), lines: 0 };
         }

@@ -161,7 +161,10 @@ impl WasmMachine {
 
     /// Frees all prepared instances but one.
     pub fn release_instances(&self) {
-        self.programs().into_iter().for_each(|(program, is_active)| program.keep_spares(is_active.into()));
+        for (program, is_active) in self.programs() {
+            let kept = if is_active { 1 } else { 0 };
+            program.keep_spares(kept);
+        }
     }
 
     /// Returns how often an instance of the loaded codes had to be created, because none could be restored.
@@ -169,6 +172,7 @@ impl WasmMachine {
         self.programs().iter().map(|(program, _)| program.guests_started()).sum()
     }
 
+    /// Returns the compiled programs, each with whether the executor asked for it last.
     fn programs(&self) -> Vec<(Arc<Program>, bool)> {
         self.lock().cache.ready().map(|(program, is_active)| (Arc::clone(program), is_active)).collect()
     }
@@ -179,13 +183,14 @@ impl WasmMachine {
 
     /// Returns the compiled code or the last error, and starts a compilation if one is due.
     fn poll(&self, state: &mut State, code: &Code) -> Result<Option<Arc<Program>>, String> {
-        let (result, due) = match state.cache.get(code.id) {
+        let (result, is_due) = match state.cache.get(code.id) {
             Some(Entry::Ready(program)) => return Ok(Some(Arc::clone(program))),
             Some(Entry::Failed { error, retry_at, .. }) => (Err(error.clone()), *retry_at <= Instant::now()),
             None => (Ok(None), true),
         };
-        if due && !state.compiling {
-            let (machine, code) = (self.clone(), code.clone());
+        if is_due && !state.compiling {
+            let machine = self.clone();
+            let code = code.clone();
             let thread = thread::Builder::new().name("compiler".into()).stack_size(COMPILER_STACK_BYTES);
             thread.spawn(move || machine.compile(&code)).map_err(|error| format!("cannot start a thread: {error}"))?;
             state.compiling = true;
@@ -195,10 +200,13 @@ impl WasmMachine {
 
     /// Compiles the code and records the result. The caller has set [`State::compiling`].
     fn compile(&self, code: &Code) -> Result<(), String> {
-        let (started, in_use) = (Instant::now(), self.lock().cache.in_use());
+        let started = Instant::now();
+        let in_use = self.lock().cache.in_use();
         let Options { compiler, directory, is_directory_shared, .. } = &self.0.options;
         let files = directory.as_deref().map(|directory| Files { directory, is_shared: *is_directory_shared, in_use });
         let known: Vec<_> = self.programs().into_iter().map(|(program, _)| program).collect();
+
+        // After a panic, `compiling` must still be cleared, or no other compilation could start.
         let result = panic::catch_unwind(AssertUnwindSafe(|| compiler.compile(code, &known, files)));
         let result = result.unwrap_or_else(|_| Err("the compiler panicked".into())).map(Arc::new);
         let outcome = result.as_ref().map(drop).map_err(String::clone);
@@ -206,6 +214,7 @@ impl WasmMachine {
             Ok(()) => tracing::info!(code = %code.id, elapsed = ?started.elapsed(), "loaded the state machine"),
             Err(error) => tracing::warn!(code = %code.id, %error, "cannot compile the state machine"),
         }
+
         let mut state = self.lock();
         state.compiling = false;
         let evicted = state.cache.insert(code.id, result, Instant::now());

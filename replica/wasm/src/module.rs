@@ -35,6 +35,7 @@ impl Module {
     /// The file cannot be a state machine.
     pub fn from_file(file: &[u8]) -> Result<Module, CodeError> {
         let component = unpack(file)?;
+        // A borrowed component is the file itself, and an owned one comes from a file that is compressed already.
         let identify = || match component {
             Cow::Borrowed(component) => Ok(Module { id: hash(component), packed: pack(component)? }),
             Cow::Owned(_) => Ok(Module { id: hash(&component), packed: Bytes::copy_from_slice(file) }),
@@ -43,7 +44,10 @@ impl Module {
         thread::scope(|scope| {
             let other_half = thread::Builder::new().spawn_scoped(scope, identify);
             meter::check(&component)?;
-            other_half.map_or_else(|_| identify(), |it| it.join().unwrap_or_else(|panic| panic::resume_unwind(panic)))
+            match other_half {
+                Ok(thread) => thread.join().unwrap_or_else(|panic| panic::resume_unwind(panic)),
+                Err(_) => identify(),
+            }
         })
     }
 
@@ -114,14 +118,19 @@ fn check_format(content: &[u8]) -> Result<(), CodeError> {
     }
 }
 
+/// Compresses a component. A large one gets the fast level, unless the result then exceeds the limit.
 fn pack(component: &[u8]) -> Result<Bytes, CodeError> {
     let compress = |level| {
         let mut encoder = GzEncoder::new(Vec::new(), level);
         let packed = encoder.write_all(component).and_then(|()| encoder.finish()).expect("a Vec accepts every write");
         (packed.len() <= PACKED_CODE_BYTES_MAX).then(|| packed.into())
     };
-    let quickly = (component.len() >= QUICKLY_PACKED_BYTES_MIN).then(|| compress(Compression::fast())).flatten();
-    quickly.or_else(|| compress(Compression::default())).ok_or(CodeError::PackedTooLarge)
+    if component.len() >= QUICKLY_PACKED_BYTES_MIN
+        && let Some(packed) = compress(Compression::fast())
+    {
+        return Ok(packed);
+    }
+    compress(Compression::default()).ok_or(CodeError::PackedTooLarge)
 }
 
 fn hash(component: &[u8]) -> CodeId {

@@ -37,9 +37,13 @@ pub(crate) struct Program {
     started: AtomicU64,
 }
 
+/// What an earlier block has left for a later one.
 enum Spare {
+    /// A guest that still has the changes of its calls.
     Used(Guest),
+    /// A guest that is as good as new.
     Ready(Guest),
+    /// Restored memories for a guest that has yet to start.
     Memories(Memories),
 }
 
@@ -60,7 +64,7 @@ impl Program {
             parts,
             linked: linker.instantiate_pre(component)?,
             exports: [find("apply")?, find("query")?, find("on-timer")?, find("migrate")?, find(SWAP_EXPORT)?],
-            restore_export: setup.is_restorable.then(|| find(RESTORE_EXPORT)).transpose()?,
+            restore_export: if setup.is_restorable { Some(find(RESTORE_EXPORT)?) } else { None },
             instantiation_steps: setup.instantiation_steps,
             world,
             stack_sources: stack::Sources { has_export, source_map: setup.source_map },
@@ -107,8 +111,9 @@ impl Program {
             Some(spares.remove(position))
         };
         while let Some(used) = take_used() {
-            let prepared = self.prepare(used);
-            self.spares().extend(prepared);
+            if let Some(prepared) = self.prepare(used) {
+                self.spares().push(prepared);
+            }
         }
     }
 
@@ -117,17 +122,20 @@ impl Program {
         let mut spares = self.spares();
         let excess = spares.len().saturating_sub(count);
         let dropped: Vec<Spare> = spares.drain(..excess).collect();
+        // Dropping a spare unmaps its memories, which should not happen under the lock.
         drop(spares);
         drop(dropped);
     }
 
+    /// Restores a used guest, or else recycles its memories. Returns `None` if nothing of it can serve again.
     fn prepare(&self, spare: Spare) -> Option<Spare> {
         let Spare::Used(mut guest) = spare else { return Some(spare) };
         if guest.restore() {
             return Some(Spare::Ready(guest));
         }
         // A start function may take long, and what it logs belongs to a call.
-        let (limits, can_start_early) = (guest.limits(), guest.has_silent_start());
+        let limits = guest.limits();
+        let can_start_early = guest.has_silent_start();
         let memories = guest.into_memories().recycle().ok()?;
         if !can_start_early {
             return Some(Spare::Memories(memories));

@@ -90,18 +90,30 @@ impl SourceMap {
             text.encode(&mut bytes);
             caller.encode(&mut bytes);
         }
-        let mut numbers = vec![self.rows.len() as u32];
+
+        self.rows.len().encode(&mut bytes);
         let distance = |from: u32, to: u32| to.checked_sub(from).expect("the rows are in order");
-        let mut last = (0, 0);
+        let mut last_function = 0;
+        let mut last_position = 0;
         for &SourceRow { function, position, frame } in &self.rows {
-            let base = if function == last.0 { last.1 } else { 0 };
-            numbers.extend([distance(last.0, function), distance(base, position), frame]);
-            last = (function, position);
+            let base = if function == last_function { last_position } else { 0 };
+            distance(last_function, function).encode(&mut bytes);
+            distance(base, position).encode(&mut bytes);
+            frame.encode(&mut bytes);
+            last_function = function;
+            last_position = position;
         }
-        let (frames, main_goroutine) = self.go.as_ref().map_or((&[][..], 0), |go| (&go.frames, go.main_goroutine));
-        numbers.push(frames.len() as u32);
-        numbers.extend(frames.iter().flat_map(|&(set_up_at, bytes)| [set_up_at, bytes]).chain([main_goroutine]));
-        numbers.iter().for_each(|number| number.encode(&mut bytes));
+
+        let (go_frames, main_goroutine) = match &self.go {
+            Some(go) => (&go.frames[..], go.main_goroutine),
+            None => (&[][..], 0),
+        };
+        go_frames.len().encode(&mut bytes);
+        for (set_up_at, frame_bytes) in go_frames {
+            set_up_at.encode(&mut bytes);
+            frame_bytes.encode(&mut bytes);
+        }
+        main_goroutine.encode(&mut bytes);
         bytes
     }
 
@@ -114,16 +126,21 @@ impl SourceMap {
         let frames = vector(reader, |reader| {
             Some(SourceFrame { text: reader.read_string().ok()?.into(), caller: number(reader)? })
         })?;
-        let (mut function, mut position) = (0u32, 0u32);
+
+        let mut function = 0u32;
+        let mut position = 0u32;
         let rows = vector(reader, |reader| {
-            let distance = number(reader)?;
-            function = function.checked_add(distance)?;
-            position = number(reader)?.checked_add(if distance == 0 { position } else { 0 })?;
+            let function_distance = number(reader)?;
+            function = function.checked_add(function_distance)?;
+            let base = if function_distance == 0 { position } else { 0 };
+            position = number(reader)?.checked_add(base)?;
             Some(SourceRow { function, position, frame: number(reader)? })
         })?;
+
         let go_frames = vector(reader, |reader| Some((number(reader)?, number(reader)?)))?;
-        let go = GoLayout { frames: go_frames, main_goroutine: number(reader)? };
-        Some(SourceMap { imported_functions, frames, rows, go: (!go.frames.is_empty()).then_some(go) })
+        let main_goroutine = number(reader)?;
+        let go = if go_frames.is_empty() { None } else { Some(GoLayout { frames: go_frames, main_goroutine }) };
+        Some(SourceMap { imported_functions, frames, rows, go })
     }
 
     /// Returns the frames of a place, from the innermost.
@@ -150,5 +167,9 @@ fn vector<T>(
     reader: &mut BinaryReader<'_>,
     mut item: impl FnMut(&mut BinaryReader<'_>) -> Option<T>,
 ) -> Option<Vec<T>> {
-    (0..number(reader).filter(|count| *count <= ITEMS_MAX)?).map(|_| item(reader)).collect()
+    let count = number(reader)?;
+    if count > ITEMS_MAX {
+        return None;
+    }
+    (0..count).map(|_| item(reader)).collect()
 }

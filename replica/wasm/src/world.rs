@@ -92,21 +92,27 @@ const DESCRIPTION_BYTES_MAX: usize = 400;
 /// Checks the outermost component, whose imports have these names. It may export more than the world requires.
 pub(crate) fn check(types: TypesRef<'_>, imports: &[&str]) -> Result<(), CodeError> {
     // Another version of the world explains all other differences, so it is reported first.
-    imports.iter().try_for_each(|name| check_version(name))?;
+    for import in imports {
+        check_version(import)?;
+    }
     let world = World::of(imports);
-    imports.iter().try_for_each(|name| check_import(types, name, world))?;
-    EXPORTS.into_iter().take(world.sizes.1).try_for_each(|(name, expected)| {
+    for import in imports {
+        check_import(types, import, world)?;
+    }
+    let (_, export_count) = world.sizes;
+    for (name, expected) in EXPORTS.into_iter().take(export_count) {
         let item = types.component_item_for_export(name).ok_or(CodeError::MissingExport(name))?;
-        check_function(types, name, &item.ty, expected)
-    })
+        check_function(types, name, &item.ty, expected)?;
+    }
+    Ok(())
 }
 
 fn check_version(import: &str) -> Result<(), CodeError> {
-    match import.strip_prefix("lockstep:machine/").map(|rest| rest.split_once('@')) {
-        None => Ok(()),
-        Some(Some((_, version))) if WORLDS.iter().any(|world| world.version == version) => Ok(()),
-        Some(Some((_, version))) => Err(CodeError::WrongWorldVersion(printable(version))),
-        Some(None) => Err(CodeError::WrongWorldVersion("(none)".into())),
+    let Some(interface) = import.strip_prefix("lockstep:machine/") else { return Ok(()) };
+    match interface.split_once('@') {
+        Some((_, version)) if WORLDS.iter().any(|world| world.version == version) => Ok(()),
+        Some((_, version)) => Err(CodeError::WrongWorldVersion(printable(version))),
+        None => Err(CodeError::WrongWorldVersion("(none)".into())),
     }
 }
 
@@ -115,12 +121,15 @@ fn check_import(types: TypesRef<'_>, import: &str, world: &World) -> Result<(), 
         // The types that a world defines, such as `context`, appear as imports.
         Some(ComponentEntityType::Type { referenced: ComponentAnyTypeId::Defined(_), .. }) => Ok(()),
         Some(ComponentEntityType::Instance(host)) if import == world.host => {
-            types[*host].exports.iter().try_for_each(|(name, item)| {
-                let known = HOST_FUNCTIONS.into_iter().take(world.sizes.0).find(|(known, _)| known == name);
-                let forbidden = || CodeError::ForbiddenImport(format!("the unknown host function {}", printable(name)));
-                let (name, expected) = known.ok_or_else(forbidden)?;
-                check_function(types, name, &item.ty, expected)
-            })
+            let (function_count, _) = world.sizes;
+            for (name, item) in &types[*host].exports {
+                let known = HOST_FUNCTIONS.into_iter().take(function_count).find(|(known, _)| known == name);
+                let Some((name, expected)) = known else {
+                    return Err(CodeError::ForbiddenImport(format!("the unknown host function {}", printable(name))));
+                };
+                check_function(types, name, &item.ty, expected)?;
+            }
+            Ok(())
         }
         _ => Err(CodeError::ForbiddenImport(printable(import))),
     }

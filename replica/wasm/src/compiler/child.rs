@@ -45,25 +45,32 @@ pub fn run_compiler_if_requested() {
 
 fn run(arguments: &[String]) -> Result<(), String> {
     let [budget, job, rest @ ..] = arguments else { return Err("too few arguments".into()) };
-    restrict(budget.parse().map_err(|_| "invalid memory budget")?);
+    let budget = budget.parse().map_err(|_| "invalid memory budget")?;
+    restrict(budget);
     let mut file = Vec::new();
     io::stdin().read_to_end(&mut file).map_err(|error| format!("cannot read the code: {error}"))?;
+
     if job == CHECK {
         let module = Module::from_file(&file).map_err(|error| error.to_string())?;
-        return respond(&module.packed()).and_then(|()| respond(&module.id().0));
+        respond(&module.packed())?;
+        return respond(&module.id().0);
     }
+
     let [threads, known @ ..] = rest else { return Err("too few arguments".into()) };
     // A check keeps the replica's priority, because it is short and its caller waits with a deadline.
     _ = rustix::process::nice(NICENESS);
-    let metered = instrument(job.parse().map_err(|_| "invalid job")?, &file)?;
+    let code_id = job.parse().map_err(|_| "invalid job")?;
+    let metered = instrument(code_id, &file)?;
     drop(file);
     let known: Vec<_> = known.iter().filter_map(|id| id.parse().ok()).collect();
-    let compiled = native::precompile(metered, &known, threads.parse().map_err(|_| "invalid number of threads")?)?;
-    respond(&Writer::encode(|out| compiled.write_head(out)))?;
-    compiled
-        .compiled
-        .into_iter()
-        .try_for_each(|(id, part)| respond(&Writer::encode(|out| output::write_part(out, id, &part))))
+    let threads = threads.parse().map_err(|_| "invalid number of threads")?;
+    let result = native::precompile(metered, &known, threads)?;
+
+    respond(&Writer::encode(|out| result.write_head(out)))?;
+    for (id, part) in result.compiled {
+        respond(&Writer::encode(|out| output::write_part(out, id, &part)))?;
+    }
+    Ok(())
 }
 
 fn respond(content: &[u8]) -> Result<(), String> {
@@ -77,6 +84,7 @@ fn restrict(budget: u64) {
     {
         _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
     }
+    // If memory runs out, the kernel should kill this process and not the replica.
     _ = fs::write("/proc/self/oom_score_adj", "1000");
     let limit =
         |resource, bytes| rustix::process::setrlimit(resource, Rlimit { current: Some(bytes), maximum: Some(bytes) });

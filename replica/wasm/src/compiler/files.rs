@@ -41,13 +41,14 @@ pub(crate) struct Files<'a> {
 impl Files<'_> {
     /// Returns what [`Self::write`] has stored for this code, unless that exceeds `bytes_max`.
     pub(super) fn read(self, id: CodeId, bytes_max: u64) -> io::Result<Vec<u8>> {
-        let (mut file, mut output) = (File::open(self.path(id))?, Vec::new());
+        let mut file = File::open(self.path(id))?;
         if file.metadata()?.len() > bytes_max {
             return Err(io::ErrorKind::OutOfMemory.into());
         }
+        let mut output = Vec::new();
         file.read_to_end(&mut output)?;
-        let stored = output.split_off(output.len().saturating_sub(blake3::OUT_LEN));
-        if digest(id, &file, [&output, &[]])? != stored[..] {
+        let stored_digest = output.split_off(output.len().saturating_sub(blake3::OUT_LEN));
+        if digest(id, &file, [&output, &[]])? != stored_digest[..] {
             return Err(io::Error::other("the file is from another build, copied or damaged"));
         }
         Ok(output)
@@ -55,23 +56,35 @@ impl Files<'_> {
 
     /// Stores the two parts of the compiler's output, and removes the files of the codes that are not in use.
     pub(super) fn write(self, id: CodeId, output: [&[u8]; 2]) -> io::Result<()> {
-        let kept: Vec<_> = self.in_use.into_iter().flatten().filter(|it| *it != id).map(|it| self.path(it)).collect();
+        // An earlier file of this code goes too, because the new one is created in its place.
+        let others_in_use = self.in_use.into_iter().flatten().filter(|used| *used != id);
+        let kept: Vec<_> = others_in_use.map(|used| self.path(used)).collect();
         for entry in fs::read_dir(self.directory)? {
             let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(PREFIX) && !kept.contains(&entry.path()) {
+            let is_compiled_code = entry.file_name().to_string_lossy().starts_with(PREFIX);
+            if is_compiled_code && !kept.contains(&entry.path()) {
                 fs::remove_file(entry.path())?;
             }
         }
-        let system = rustix::fs::statvfs(self.directory)?;
+
+        let volume = rustix::fs::statvfs(self.directory)?;
+        let free_bytes = volume.f_bavail.saturating_mul(volume.f_frsize);
         let bytes = output.iter().map(|part| part.len() as u64).sum::<u64>();
-        if bytes > system.f_bavail.saturating_mul(system.f_frsize) / FREE_SPACE_DIVISOR {
+        if bytes > free_bytes / FREE_SPACE_DIVISOR {
             return Err(io::Error::other("the volume has too little free space"));
         }
+
+        // The digest covers the inode, so the file must exist first.
         let mut file = File::create_new(self.path(id))?;
-        let digest = digest(id, &file, output);
-        let written = digest
-            .and_then(|digest| [output[0], output[1], digest.as_bytes()].iter().try_for_each(|it| file.write_all(it)));
-        written.inspect_err(|_| drop(fs::remove_file(self.path(id))))
+        let written = digest(id, &file, output).and_then(|digest| {
+            file.write_all(output[0])?;
+            file.write_all(output[1])?;
+            file.write_all(digest.as_bytes())
+        });
+        if written.is_err() {
+            _ = fs::remove_file(self.path(id));
+        }
+        written
     }
 
     fn path(self, id: CodeId) -> PathBuf {

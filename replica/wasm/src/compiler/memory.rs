@@ -35,7 +35,9 @@ const HIERARCHIES: [Hierarchy; 2] = [
 
 /// Returns a size from `/proc/PID/status` in bytes.
 pub(super) fn of_process(pid: u32, name: &str) -> Option<u64> {
-    field(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?, name).map(|kibibytes| kibibytes << 10)
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let kibibytes = field(&status, name)?;
+    Some(kibibytes << 10)
 }
 
 /// Returns the bytes that are left in the machine or in the fullest cgroup of this process, if they are known.
@@ -55,6 +57,7 @@ pub fn usable_memory() -> Option<u64> {
     address_space().map(|bytes| bytes / 4 * 3).chain(limit_under(Path::new("/"))).min()
 }
 
+/// Returns the resource limits on this process's memory that are set.
 fn address_space() -> impl Iterator<Item = u64> {
     [Resource::Data, Resource::As].into_iter().filter_map(|resource| getrlimit(resource).current)
 }
@@ -73,8 +76,11 @@ fn least_under(root: &Path, name: &str, of_group: fn(&Hierarchy, &Path) -> Optio
     let mut least = field(&read("proc/meminfo"), name).map(|kibibytes| kibibytes << 10);
     for line in read("proc/self/cgroup").lines() {
         let [_, controllers, path] = line.splitn(3, ':').collect::<Vec<_>>()[..] else { continue };
-        for hierarchy in HIERARCHIES.iter().filter(|known| controllers.split(',').any(|name| name == known.controller))
-        {
+        for hierarchy in &HIERARCHIES {
+            let is_in_hierarchy = controllers.split(',').any(|controller| controller == hierarchy.controller);
+            if !is_in_hierarchy {
+                continue;
+            }
             // A container may see its own cgroup at the mount point, whatever its path is.
             let groups = Path::new(path.trim_start_matches('/')).ancestors();
             let figures = groups.filter_map(|group| of_group(hierarchy, &root.join(hierarchy.mount).join(group)));
@@ -103,7 +109,10 @@ impl Hierarchy {
 fn field(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         let mut words = line.split_whitespace();
-        (words.next()?.trim_end_matches(':') == name).then(|| words.next()?.parse().ok())?
+        if words.next()?.trim_end_matches(':') != name {
+            return None;
+        }
+        words.next()?.parse().ok()
     })
 }
 

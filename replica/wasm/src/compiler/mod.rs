@@ -76,7 +76,8 @@ impl Compiler {
         match self {
             Compiler::InProcess => {
                 let metered = instrument(code.id, &code.chunks.concat())?;
-                native::load(native::precompile(metered, &known_parts(known), threads())?, known)
+                let output = native::precompile(metered, &known_parts(known), threads())?;
+                native::load(output, known)
             }
             Compiler::ChildProcess => parent::compile(code, u64::MAX, known, files),
             Compiler::ChildProcessWithin(memory_bytes) => parent::compile(code, memory_bytes, known, files),

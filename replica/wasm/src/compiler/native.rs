@@ -25,17 +25,26 @@ use crate::{memory, rules};
 pub(super) fn precompile(metered: Metered, known: &[PartId], threads: usize) -> Result<Output<Vec<u8>>, String> {
     let Metered { component, setup } = metered;
     let maps_addresses = maps_addresses(&setup);
-    let (engine, kind) = (engine(maps_addresses)?, [u8::from(maps_addresses)]);
+    let engine = engine(maps_addresses)?;
+    // A component that cannot be split is compiled whole.
     let (rest, modules) = split::split(&component).unwrap_or_else(|| (component.clone(), Vec::new()));
+    // The two engines compile the same module differently, so a part's id covers the choice of the engine.
+    let engine_tag = [u8::from(maps_addresses)];
     let parts: Vec<PartId> =
-        modules.iter().map(|it| blake3::Hasher::new().update(&kind).update(it).finalize()).collect();
+        modules.iter().map(|module| blake3::Hasher::new().update(&engine_tag).update(module).finalize()).collect();
+
+    let compile = || -> wasmtime::Result<_> {
+        let mut compiled = Vec::new();
+        for (id, module) in parts.iter().zip(modules) {
+            if !known.contains(id) {
+                compiled.push((*id, engine.precompile_module(module)?));
+            }
+        }
+        let component = engine.precompile_component(&rest)?;
+        Ok((compiled, component))
+    };
     // Wasmtime compiles on the pool that it is called from.
     let pool = ThreadPoolBuilder::new().num_threads(threads).stack_size(COMPILER_STACK_BYTES).build();
-    let compile = || {
-        let missing = parts.iter().zip(modules).filter(|(id, _)| !known.contains(id));
-        let compiled = missing.map(|(id, module)| Ok((*id, engine.precompile_module(module)?)));
-        Ok((compiled.collect::<wasmtime::Result<_>>()?, engine.precompile_component(&rest)?))
-    };
     let pool = pool.map_err(|error| format!("cannot start a thread: {error}"))?;
     let (compiled, component) = pool.install(compile).map_err(describe)?;
     Ok(Output { setup, component, parts, compiled })
@@ -49,20 +58,23 @@ pub(super) fn precompile(metered: Metered, known: &[PartId], threads: usize) -> 
 #[allow(unsafe_code)]
 pub(super) fn load(output: Output<impl AsRef<[u8]>>, known: &[Arc<Program>]) -> Result<Program, String> {
     let engine = engine(maps_addresses(&output.setup))?;
-    let part = |id: &PartId| {
-        if let Some(shared) = known.iter().flat_map(|program| &program.parts).find(|(known, _)| known == id) {
+    let load_part = |id: &PartId| {
+        let mut known_parts = known.iter().flat_map(|program| &program.parts);
+        if let Some(shared) = known_parts.find(|(known_id, _)| known_id == id) {
             return Ok(shared.clone());
         }
         let (_, native) = output.compiled.iter().find(|(compiled, _)| compiled == id).ok_or("a part is missing")?;
         // SAFETY: The bytes are Wasmtime's own, as described above.
-        Ok((*id, unsafe { Module::deserialize(engine, native) }.map_err(describe)?))
+        let module = unsafe { Module::deserialize(engine, native) }.map_err(describe)?;
+        Ok((*id, module))
     };
-    let parts = output.parts.iter().map(part).collect::<Result<_, String>>()?;
+    let parts = output.parts.iter().map(load_part).collect::<Result<_, String>>()?;
     // SAFETY: The same holds for these.
     let component = unsafe { Component::deserialize(engine, &output.component) }.map_err(describe)?;
     Program::link(&component, parts, output.setup).map_err(describe)
 }
 
+/// Returns a copy of a part's native code, unless that exceeds `bytes_max`.
 pub(super) fn serialize(part: &Module, bytes_max: u64) -> Result<Vec<u8>, String> {
     let image = part.image_range();
     if (image.end.addr() - image.start.addr()) as u64 > bytes_max {
@@ -82,7 +94,8 @@ fn describe(error: wasmtime::Error) -> String {
 /// Each of the two engines is created at its first use.
 fn engine(maps_addresses: bool) -> Result<&'static Engine, String> {
     static ENGINES: [OnceLock<Result<Engine, String>>; 2] = [const { OnceLock::new() }; 2];
-    ENGINES[usize::from(maps_addresses)].get_or_init(|| new_engine(maps_addresses)).as_ref().map_err(String::clone)
+    let slot = if maps_addresses { &ENGINES[1] } else { &ENGINES[0] };
+    slot.get_or_init(|| new_engine(maps_addresses)).as_ref().map_err(String::clone)
 }
 
 /// Returns whether the source map needs the table from native addresses to instructions. That table grows with the code,

@@ -33,11 +33,15 @@ pub(super) fn write_part<'a>(out: &'a mut Writer, id: PartId, native: &[u8]) -> 
 impl<'a> Output<&'a [u8]> {
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        let id = |reader: &mut Reader<&[u8]>| reader.array("part").map(PartId::from);
-        let (setup, component) = (Setup::read(&mut reader)?, reader.bytes("component")?);
-        let (parts, mut compiled) = (reader.list(PARTS_MAX, "parts", id)?, Vec::new());
+        let read_id = |reader: &mut Reader<&[u8]>| reader.array("part").map(PartId::from);
+        let setup = Setup::read(&mut reader)?;
+        let component = reader.bytes("component")?;
+        let parts = reader.list(PARTS_MAX, "parts", read_id)?;
+        let mut compiled = Vec::new();
         while reader.remaining() > 0 {
-            compiled.push((id(&mut reader)?, reader.bytes("native code")?));
+            let id = read_id(&mut reader)?;
+            let native = reader.bytes("native code")?;
+            compiled.push((id, native));
         }
         Ok(Output { setup, component, parts, compiled })
     }

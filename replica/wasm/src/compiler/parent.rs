@@ -14,7 +14,7 @@ use lockstep_types::codec::Writer;
 use rustix::process::Signal;
 
 use super::output::{self, Output};
-use super::turn::Turn;
+use super::turn::DirectoryLock;
 use super::{Files, PartId, Program, child, known_parts, memory, native};
 use crate::error::printable;
 use crate::module::Module;
@@ -35,6 +35,7 @@ const WATCH_INTERVALS_MAX: u64 = 40;
 /// Runs [`Module::from_file`] in a child process.
 pub(super) fn check(file: &[u8], memory_bytes_max: u64) -> Result<Module, String> {
     let mut packed = run(&[child::CHECK.into()], &[file], budget(memory_bytes_max))?;
+    // The output is the packed code, followed by its id.
     let id = CodeId(*packed.last_chunk().ok_or(NO_OUTPUT)?);
     packed.truncate(packed.len() - id.0.len());
     Ok(Module::checked(id, packed.into()))
@@ -47,45 +48,69 @@ pub(super) fn compile(
     known: &[Arc<Program>],
     files: Option<Files<'_>>,
 ) -> Result<Program, String> {
-    let _turn = files.filter(|files| files.is_shared).and_then(|files| Turn::wait(files.directory));
-    let stored = files.map(|files| load(&files.read(code.id, spare_bytes() / 3)?, known).map_err(io::Error::other));
-    match stored {
-        Some(Ok((compiled, _))) => {
-            tracing::info!(code = %code.id, "using the stored native code");
-            return Ok(compiled);
-        }
-        Some(Err(reason)) if reason.kind() != io::ErrorKind::NotFound => {
-            tracing::info!(code = %code.id, %reason, "cannot use the stored native code; compiling again");
-        }
-        Some(Err(_)) | None => {}
-    }
-    let output = run_compiler(code, budget(memory_bytes_max), known)?;
-    let (compiled, included) = load(&output, known)?;
-    let store = |files: Files<'_>| {
-        let mut skipped = Writer::default();
-        for (id, part) in compiled.parts.iter().filter(|(id, _)| !included.contains(id)) {
-            // The writer makes a second copy, and may move it.
-            let native = native::serialize(part, spare_bytes() / 3).map_err(io::Error::other)?;
-            output::write_part(&mut skipped, *id, &native);
-        }
-        files.write(code.id, [&output, &skipped.finish()])
+    let _lock = match files {
+        Some(files) if files.is_shared => DirectoryLock::acquire(files.directory),
+        _ => None,
     };
-    if let Some(Err(reason)) = files.map(store) {
+    if let Some(files) = files {
+        match load_stored(files, code.id, known) {
+            Ok(program) => {
+                tracing::info!(code = %code.id, "using the stored native code");
+                return Ok(program);
+            }
+            Err(reason) if reason.kind() == io::ErrorKind::NotFound => {}
+            Err(reason) => {
+                tracing::info!(code = %code.id, %reason, "cannot use the stored native code; compiling again");
+            }
+        }
+    }
+
+    let output = run_compiler(code, budget(memory_bytes_max), known)?;
+    let (program, included) = load(&output, known)?;
+    if let Some(files) = files
+        && let Err(reason) = store(files, code.id, &output, &program, &included)
+    {
         tracing::info!(code = %code.id, %reason, "cannot store the native code; the next start compiles again");
     }
-    Ok(compiled)
+    Ok(program)
+}
+
+/// Loads the output that an earlier compilation has stored.
+fn load_stored(files: Files<'_>, id: CodeId, known: &[Arc<Program>]) -> io::Result<Program> {
+    // The file's content takes one third, and `load` needs twice as much again.
+    let output = files.read(id, spare_bytes() / 3)?;
+    let (program, _) = load(&output, known).map_err(io::Error::other)?;
+    Ok(program)
+}
+
+/// Stores the compiler's `output`, which has only the `included` parts of the program. This adds the parts that the
+/// compiler skipped, because a restarted replica has no other program to take them from.
+fn store(files: Files<'_>, id: CodeId, output: &[u8], program: &Program, included: &[PartId]) -> io::Result<()> {
+    let mut skipped = Writer::default();
+    for (part_id, part) in program.parts.iter().filter(|(part_id, _)| !included.contains(part_id)) {
+        // The writer makes a second copy, and may move it.
+        let native = native::serialize(part, spare_bytes() / 3).map_err(io::Error::other)?;
+        output::write_part(&mut skipped, *part_id, &native);
+    }
+    files.write(id, [output, &skipped.finish()])
 }
 
 /// Compiles on as many threads as the memory is likely to allow, and then on one if it did not.
 fn run_compiler(code: &Code, budget: u64, known: &[Arc<Program>]) -> Result<Vec<u8>, String> {
     let chunks: Vec<&[u8]> = code.chunks.iter().map(AsRef::as_ref).collect();
     let attempt = |threads: usize| {
-        let known = known_parts(known).into_iter().map(|id| id.to_string());
-        run(&[code.id.to_string(), threads.to_string()].into_iter().chain(known).collect::<Vec<_>>(), &chunks, budget)
+        let mut job = vec![code.id.to_string(), threads.to_string()];
+        job.extend(known_parts(known).iter().map(PartId::to_string));
+        run(&job, &chunks, budget)
     };
-    match super::threads().min((budget / THREAD_BYTES) as usize) {
-        0 | 1 => attempt(1),
-        threads => attempt(threads).or_else(|error| if error == OUT_OF_MEMORY { attempt(1) } else { Err(error) }),
+    let affordable_threads = (budget / THREAD_BYTES) as usize;
+    let threads = super::threads().min(affordable_threads);
+    if threads <= 1 {
+        return attempt(1);
+    }
+    match attempt(threads) {
+        Err(error) if error == OUT_OF_MEMORY => attempt(1),
+        result => result,
     }
 }
 
@@ -107,6 +132,7 @@ const OUT_OF_MEMORY: &str = "the compiler ran out of memory; raise the replica's
 
 const TOO_SLOW: &str = "the compiler did not finish in time; give the replica more CPU or make the module smaller";
 
+/// Returns the free memory beyond the reserve, or `u64::MAX` if it is unknown.
 fn spare_bytes() -> u64 {
     memory::available().map_or(u64::MAX, |bytes| bytes.saturating_sub(RESERVE_BYTES))
 }
@@ -120,30 +146,44 @@ fn run(job: &[String], chunks: &[&[u8]], budget: u64) -> Result<Vec<u8>, String>
     supervise(job, chunks, budget).map_err(|error| format!("cannot run the compiler process: {error}"))?
 }
 
+/// Runs the compiler process on `chunks`. The outer error is a failure to run it, and the inner one is its own failure.
 fn supervise(job: &[String], chunks: &[&[u8]], budget: u64) -> io::Result<Result<Vec<u8>, String>> {
     let mut command = Command::new(executable()?);
     command.args([child::ARGUMENT, &budget.to_string()]).args(job).env_remove("RUST_BACKTRACE");
     // The child's limit comes on top of what its allocator has reserved, which is 1 GiB by default.
     command.env("MIMALLOC_ARENA_RESERVE", "32MiB");
     let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let (mut input, output, errors) = (process.stdin.take(), process.stdout.take(), process.stderr.take());
+    let input = process.stdin.take();
+    let output = process.stdout.take();
+    let errors = process.stderr.take();
+
     thread::scope(|scope| {
         // The guard is dropped before the scope waits for its threads, which end when the pipes close.
         let mut process = KillOnDrop(process);
+        // Nothing is sent on this channel. Dropping the sender wakes `watch`.
         let (is_reading, has_read) = channel();
-        let output = thread::Builder::new().spawn_scoped(scope, move || {
+        let output_reader = thread::Builder::new().spawn_scoped(scope, move || {
             let _until_the_end = is_reading;
-            // If the compiler stops reading, its exit status has the reason.
-            _ = input.take().map(|mut input| chunks.iter().try_for_each(|chunk| input.write_all(chunk)));
+            // The pipe closes at the end of this block, which tells the compiler that the file is complete.
+            if let Some(mut input) = input {
+                // If the compiler stops reading, its exit status has the reason.
+                _ = chunks.iter().try_for_each(|chunk| input.write_all(chunk));
+            }
             read_all(output)
         })?;
-        let errors = thread::Builder::new().spawn_scoped(scope, || read_all(errors))?;
+        let error_reader = thread::Builder::new().spawn_scoped(scope, || read_all(errors))?;
+
         let status = match watch(&mut process.0, budget, &has_read)? {
             Ok(status) => status,
             Err(reason) => return Ok(Err(reason)),
         };
-        let [output, errors] = [output, errors].map(|reader| reader.join().expect("reading does not panic"));
-        Ok(if status.success() { Ok(output?) } else { Err(explain(status, &String::from_utf8_lossy(&errors?))) })
+        let output = output_reader.join().expect("reading does not panic");
+        let errors = error_reader.join().expect("reading does not panic");
+        if !status.success() {
+            let reason = explain(status, &String::from_utf8_lossy(&errors?));
+            return Ok(Err(reason));
+        }
+        Ok(Ok(output?))
     })
 }
 
@@ -165,8 +205,9 @@ fn watch(process: &mut Child, budget: u64, has_read: &Receiver<()>) -> io::Resul
         if let Some(status) = process.try_wait()? {
             return Ok(Ok(status));
         }
+        let resident_bytes = memory::of_process(process.id(), "RssAnon").unwrap_or(0);
         // The replica's own memory can grow in the meantime.
-        let left = budget.saturating_sub(memory::of_process(process.id(), "RssAnon").unwrap_or(0)).min(spare_bytes());
+        let left = budget.saturating_sub(resident_bytes).min(spare_bytes());
         if left == 0 {
             return Ok(Err(OUT_OF_MEMORY.into()));
         }
@@ -182,6 +223,7 @@ fn watch(process: &mut Child, budget: u64, has_read: &Receiver<()>) -> io::Resul
     }
 }
 
+/// Returns the message for a compiler process that has failed. `errors` is its standard error.
 fn explain(status: ExitStatus, errors: &str) -> String {
     use std::os::unix::process::ExitStatusExt;
     // The kernel kills a process when memory runs out, and Rust aborts when an allocation fails.

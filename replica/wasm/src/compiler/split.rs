@@ -35,11 +35,13 @@ pub(super) fn split(component: &[u8]) -> Option<(Vec<u8>, Vec<&[u8]>)> {
         }
     }
     let rest = rewrite(component, &parts).ok()?;
+
+    // The functions have not changed, so this validates the sections and skips the bodies.
     let mut validator = Validator::new_with_features(FEATURES);
-    // The functions have not changed.
-    let is_valid = |payload: wasmparser::Result<_>| payload.and_then(|it| validator.payload(&it).map(drop)).is_ok();
-    let is_valid = Parser::new(0).parse_all(&rest).all(is_valid);
-    is_valid.then_some((rest, parts))
+    for payload in Parser::new(0).parse_all(&rest) {
+        validator.payload(&payload.ok()?).ok()?;
+    }
+    Some((rest, parts))
 }
 
 fn is_part(earlier_parts: usize, bytes: usize) -> bool {
@@ -48,25 +50,34 @@ fn is_part(earlier_parts: usize, bytes: usize) -> bool {
 
 /// Imports the parts first, and puts an alias in the place of each.
 fn rewrite(component: &[u8], parts: &[&[u8]]) -> Result<Vec<u8>, Error> {
-    let (mut types, mut imports) = (CoreTypeSection::new(), ComponentImportSection::new());
+    let mut types = CoreTypeSection::new();
+    let mut imports = ComponentImportSection::new();
     for (index, part) in parts.iter().enumerate() {
         types.ty().module(&type_of(part)?);
         imports.import(part_name(index), ComponentTypeRef::Module(index as u32));
     }
-    let (mut current, mut parents) = (Component::new(), Vec::new());
+    let mut current = Component::new();
     current.section(&types).section(&imports);
-    let (mut found, mut in_module) = (0, false);
+
+    // The components that enclose `current`, from the outermost.
+    let mut parents = Vec::new();
+    let mut parts_found = 0;
+    let mut in_module = false;
     for payload in Parser::new(0).parse_all(component) {
         let payload = payload?;
-        let was_in_module = in_module;
-        in_module =
-            matches!(payload, Payload::ModuleSection { .. }) || (in_module && !matches!(payload, Payload::End(_)));
+        // A module is copied or replaced as a whole, so its own sections are skipped.
+        if in_module {
+            in_module = !matches!(payload, Payload::End(_));
+            continue;
+        }
+        in_module = matches!(payload, Payload::ModuleSection { .. });
         match payload {
-            _ if was_in_module => {}
-            Payload::ModuleSection { unchecked_range, .. } if is_part(found, unchecked_range.len()) => {
-                let (kind, count) = (ComponentOuterAliasKind::CoreModule, parents.len() as u32);
-                current.section(ComponentAliasSection::new().alias(Alias::Outer { kind, count, index: found as u32 }));
-                found += 1;
+            Payload::ModuleSection { unchecked_range, .. } if is_part(parts_found, unchecked_range.len()) => {
+                // The outermost component has the import, and `count` is the number of levels up to it.
+                let kind = ComponentOuterAliasKind::CoreModule;
+                let alias = Alias::Outer { kind, count: parents.len() as u32, index: parts_found as u32 };
+                current.section(ComponentAliasSection::new().alias(alias));
+                parts_found += 1;
             }
             Payload::InstanceSection(section) if parents.is_empty() => {
                 current.section(&shift_modules(section, parts.len() as u32)?);
@@ -87,7 +98,8 @@ fn rewrite(component: &[u8], parts: &[&[u8]]) -> Result<Vec<u8>, Error> {
     Ok(current.finish())
 }
 
-/// The metering has refused every other use of a module's index.
+/// Moves the module indices up to make room for the imported parts. The metering has refused every other use of a
+/// module's index.
 fn shift_modules(section: InstanceSectionReader<'_>, by: u32) -> Result<InstanceSection, Error> {
     let mut instances = InstanceSection::new();
     for instance in section {
@@ -171,6 +183,9 @@ impl Items {
         section: impl IntoIterator<Item = wasmparser::Result<T>>,
         type_of: impl Fn(T) -> TypeRef,
     ) -> Result<(), Error> {
-        section.into_iter().try_for_each(|item| self.add(type_of(item?)).map(drop))
+        for item in section {
+            self.add(type_of(item?))?;
+        }
+        Ok(())
     }
 }

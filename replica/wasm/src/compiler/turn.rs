@@ -15,32 +15,38 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// A thread holds the lock until this is dropped.
-pub(super) struct Turn {
+pub(super) struct DirectoryLock {
     _until_dropped: Sender<()>,
 }
 
-impl Turn {
+impl DirectoryLock {
     /// Waits for the lock. Returns `None` if it cannot be had.
-    pub fn wait(directory: &Path) -> Option<Turn> {
+    pub fn acquire(directory: &Path) -> Option<DirectoryLock> {
         let directory = File::open(directory).ok()?;
-        let (mut seen, mut seen_at) = (None, Instant::now());
+        let mut last_heartbeat = None;
+        let mut last_heartbeat_seen_at = Instant::now();
         while let Err(error) = directory.try_lock() {
             let modified = directory.metadata().and_then(|metadata| metadata.modified()).ok();
-            if modified != seen {
-                (seen, seen_at) = (modified, Instant::now());
+            if modified != last_heartbeat {
+                last_heartbeat = modified;
+                last_heartbeat_seen_at = Instant::now();
             }
-            if !matches!(error, TryLockError::WouldBlock) || seen_at.elapsed() > SILENCE_MAX {
+            let is_held = matches!(error, TryLockError::WouldBlock);
+            if !is_held || last_heartbeat_seen_at.elapsed() > SILENCE_MAX {
                 return None;
             }
             // A blocking lock has no timeout, so it would wait for a frozen holder too.
             thread::sleep(POLL_INTERVAL);
         }
+
+        // The thread owns the locked file, and closes it when the sender is dropped.
         let (_until_dropped, dropped) = channel();
-        let beat = move || {
+        let send_heartbeats = move || {
             while dropped.recv_timeout(HEARTBEAT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 _ = directory.set_modified(SystemTime::now());
             }
         };
-        thread::Builder::new().spawn(beat).ok().map(|_| Turn { _until_dropped })
+        thread::Builder::new().spawn(send_heartbeats).ok()?;
+        Some(DirectoryLock { _until_dropped })
     }
 }

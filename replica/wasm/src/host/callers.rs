@@ -5,7 +5,7 @@ use ring::hmac;
 use wasmtime::Result;
 use wasmtime::component::WasmStr;
 
-use super::{Guest, Host, List, text};
+use super::{Host, HostContext, List, text};
 use crate::rules::CALL_STEPS;
 
 /// The steps of an HMAC, apart from its input. It hashes at least four blocks.
@@ -14,25 +14,28 @@ const HMAC_STEPS: u64 = 256;
 const HMAC_PASSES: usize = 8;
 
 impl Host {
+    /// Returns the caller of the current call, and notes in the store that the call has asked for it.
     fn read_caller(&self) -> Caller {
-        self.store().iter().for_each(|store| store.note_caller());
+        if let Ok(store) = self.store() {
+            store.note_caller();
+        }
         if self.has_client { self.caller.clone() } else { Caller::SYSTEM }
     }
 }
 
-pub(super) fn caller(mut guest: Guest<'_>, (): ()) -> Result<((String, String),)> {
+pub(super) fn caller(mut guest: HostContext<'_>, (): ()) -> Result<((String, String),)> {
     let caller = guest.data().read_caller();
     guest.data_mut().charge(CALL_STEPS, caller.name().len())?;
     Ok(((caller.name().to_owned(), caller.role().name().to_owned()),))
 }
 
-pub(super) fn claims(mut guest: Guest<'_>, (): ()) -> Result<(Vec<u8>,)> {
+pub(super) fn claims(mut guest: HostContext<'_>, (): ()) -> Result<(Vec<u8>,)> {
     let caller = guest.data().read_caller();
     guest.data_mut().charge(CALL_STEPS, caller.claims().len())?;
     Ok((caller.claims().into(),))
 }
 
-pub(super) fn hmac(mut guest: Guest<'_>, (hash, key, data): (WasmStr, List, List)) -> Result<(Vec<u8>,)> {
+pub(super) fn hmac(mut guest: HostContext<'_>, (hash, key, data): (WasmStr, List, List)) -> Result<(Vec<u8>,)> {
     let algorithm = match &*text(&mut guest, &hash)? {
         "sha1" => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
         "sha256" => hmac::HMAC_SHA256,
@@ -43,6 +46,7 @@ pub(super) fn hmac(mut guest: Guest<'_>, (hash, key, data): (WasmStr, List, List
         }
     };
     guest.data_mut().charge(HMAC_STEPS, HMAC_PASSES * (key.len() + data.len()))?;
-    let tag = hmac::sign(&hmac::Key::new(algorithm, key.as_le_slice(&guest)), data.as_le_slice(&guest));
+    let key = hmac::Key::new(algorithm, key.as_le_slice(&guest));
+    let tag = hmac::sign(&key, data.as_le_slice(&guest));
     Ok((tag.as_ref().to_vec(),))
 }

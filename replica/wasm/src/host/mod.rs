@@ -50,7 +50,8 @@ pub(crate) struct Host {
     pub caller: Caller,
     /// Whether the current call is one of those.
     pub has_client: bool,
-    /// What `answer-details` returns in the current call.
+    /// What `answer-details` returns in the current call: the attempts, whether the outcome is uncertain, and the
+    /// status of the last response.
     pub answer_details: (u32, bool, u16),
     /// The steps that the host has charged in the current call. The guest's own are added when the call returns.
     pub steps: u64,
@@ -94,8 +95,10 @@ impl Host {
 
     /// Ends the guest's access after a trap, and lets its memory grow by this much more.
     pub fn allow_only_growth(&mut self, bytes: u64) {
-        (self.access, self.memory_left) = (Access::None, bytes);
-        (self.steps, self.steps_max) = (0, bytes / rules::GROWTH_BYTES_PER_STEP);
+        self.access = Access::None;
+        self.memory_left = bytes;
+        self.steps = 0;
+        self.steps_max = bytes / rules::GROWTH_BYTES_PER_STEP;
     }
 
     fn store(&self) -> Result<&Store> {
@@ -114,14 +117,17 @@ impl Host {
 
     /// Sets or deletes a key, and pays for that and for the work of the indexes.
     fn write(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
-        let transaction = self.change(key.len() + value.map_or(0, <[u8]>::len))?;
+        let bytes = key.len() + value.map_or(0, <[u8]>::len);
+        let transaction = self.begin_change(bytes)?;
         let written = match value {
             Some(value) => transaction.put(key, value),
             None => transaction.delete(key).map(drop),
         };
-        let steps = transaction.take_index_steps();
-        written.or_else(|failure| self.defer(failure))?;
-        self.charge(steps, 0)
+        let index_steps = transaction.take_index_steps();
+        if let Err(failure) = written {
+            self.defer(failure)?;
+        }
+        self.charge(index_steps, 0)
     }
 
     /// Lets the guest run on after an expected failure, such as a duplicate or a bad cursor, and fails the call at
@@ -130,6 +136,7 @@ impl Host {
         if !matches!(failure.code, FailureCode::Rejected | FailureCode::Busy) {
             return Err(failure.into());
         }
+        // The first refusal is the call's result.
         self.refusal.get_or_insert(failure);
         Ok(())
     }
@@ -140,23 +147,28 @@ impl Host {
     }
 
     /// Pays for a change of this size, and returns the transaction in which to make it.
-    fn change(&mut self, bytes: usize) -> Result<&mut Transaction> {
+    fn begin_change(&mut self, bytes: usize) -> Result<&mut Transaction> {
         match self.access {
             Access::None => Err(no_access()),
             Access::Read(_) => Err(failure(FailureCode::ReadOnly)),
-            Access::Write => self.charge(WRITE_STEPS, bytes).map(|()| &mut self.transaction),
+            Access::Write => {
+                self.charge(WRITE_STEPS, bytes)?;
+                Ok(&mut self.transaction)
+            }
         }
     }
 
     /// Decides on the growth of a memory or table, whose sizes are in units of `unit_bytes`.
     fn grow(&mut self, current: usize, desired: usize, maximum: Option<usize>, unit_bytes: u64) -> Result<bool> {
         let bytes = (desired.saturating_sub(current) as u64).saturating_mul(unit_bytes);
+        // Lockstep's limit fails the call, whereas the module's own maximum only fails the instruction.
         let left = self.memory_left.checked_sub(bytes).ok_or_else(|| failure(FailureCode::OutOfMemory))?;
         if maximum.is_some_and(|maximum| desired > maximum) {
             return Ok(false);
         }
         self.memory_left = left;
-        self.charge(bytes / rules::GROWTH_BYTES_PER_STEP, 0).map(|()| true)
+        self.charge(bytes / rules::GROWTH_BYTES_PER_STEP, 0)?;
+        Ok(true)
     }
 }
 
@@ -179,7 +191,8 @@ impl ResourceLimiter for Host {
     }
 }
 
-type Guest<'a> = StoreContextMut<'a, Host>;
+/// What a host function gets from Wasmtime: the [`Host`] as its data, and access to the guest's memory.
+type HostContext<'a> = StoreContextMut<'a, Host>;
 type List = WasmList<u8>;
 type Entry = (Vec<u8>, Vec<u8>);
 
@@ -218,120 +231,142 @@ pub(crate) fn linker(engine: &Engine, world: &World) -> Result<Linker<Host>> {
     Ok(linker)
 }
 
-fn get(mut guest: Guest<'_>, (key,): (List,)) -> Result<(Option<Vec<u8>>,)> {
+fn get(mut guest: HostContext<'_>, (key,): (List,)) -> Result<(Option<Vec<u8>>,)> {
     guest.data_mut().charge(CALL_STEPS, key.len())?;
     let value = guest.data().get(key.as_le_slice(&guest))?;
     guest.data_mut().charge(0, value.as_ref().map_or(0, Vec::len))?;
     Ok((value,))
 }
 
-fn put(mut guest: Guest<'_>, (key, value): (List, List)) -> Result<()> {
-    let (key, value) = (copy(&guest, &key), copy(&guest, &value));
+fn put(mut guest: HostContext<'_>, (key, value): (List, List)) -> Result<()> {
+    let key = copy(&guest, &key);
+    let value = copy(&guest, &value);
     guest.data_mut().write(&key, Some(&value))
 }
 
-fn delete(mut guest: Guest<'_>, (key,): (List,)) -> Result<()> {
+fn delete(mut guest: HostContext<'_>, (key,): (List,)) -> Result<()> {
     let key = copy(&guest, &key);
     guest.data_mut().write(&key, None)
 }
 
 fn scan<const IS_BACK: bool>(
-    mut guest: Guest<'_>,
+    mut guest: HostContext<'_>,
     (start, end, limit): (List, Option<List>, u32),
 ) -> Result<(Vec<Entry>,)> {
-    guest.data_mut().charge(CALL_STEPS, start.len() + end.as_ref().map_or(0, List::len))?;
-    let (start, end) = (start.as_le_slice(&guest), end.as_ref().map(|end| end.as_le_slice(&guest)));
+    let bounds_bytes = start.len() + end.as_ref().map_or(0, List::len);
+    guest.data_mut().charge(CALL_STEPS, bounds_bytes)?;
+
+    let start = start.as_le_slice(&guest);
+    let end = end.as_ref().map(|end| end.as_le_slice(&guest));
     let store = guest.data().store()?;
     let (entries, is_full) = if IS_BACK {
         page(store.range_back(start, end), limit)
     } else {
         page(store.range(Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded)), limit)
     };
-    match entries.last().filter(|_| is_full) {
-        Some((last, _)) if IS_BACK => store.note_range(last, end),
-        Some((last, _)) => {
+
+    // A live query depends on what it has read. If a limit has ended the scan, that is the range up to its last key.
+    match entries.last() {
+        Some((last, _)) if is_full && IS_BACK => store.note_range(last, end),
+        Some((last, _)) if is_full => {
             store.note_range(start, Some(last));
             store.note_key(last);
         }
-        None => store.note_range(start, end),
+        _ => store.note_range(start, end),
     }
     guest.data_mut().charge_entries(&entries)?;
     Ok((entries,))
 }
 
-fn emit(mut guest: Guest<'_>, (topic, payload): (WasmStr, List)) -> Result<()> {
+fn emit(mut guest: HostContext<'_>, (topic, payload): (WasmStr, List)) -> Result<()> {
     // The transaction refuses the empty topic that stands in for an undecodable or oversized one.
     let topic = topic.to_str(&guest).ok().filter(|topic| topic.len() <= Transaction::TOPIC_BYTES_MAX);
-    let (topic, payload) = (topic.unwrap_or_default().into_owned(), copy(&guest, &payload));
-    Ok(guest.data_mut().change(topic.len() + payload.len())?.emit(topic, payload)?)
+    let topic = topic.unwrap_or_default().into_owned();
+    let payload = copy(&guest, &payload);
+    let transaction = guest.data_mut().begin_change(topic.len() + payload.len())?;
+    Ok(transaction.emit(topic, payload)?)
 }
 
-fn set_timer(mut guest: Guest<'_>, (name, delay_ms): (List, u64)) -> Result<()> {
+fn set_timer(mut guest: HostContext<'_>, (name, delay_ms): (List, u64)) -> Result<()> {
     let name = copy(&guest, &name);
-    Ok(guest.data_mut().change(name.len())?.set_timer(name, delay_ms)?)
+    let transaction = guest.data_mut().begin_change(name.len())?;
+    Ok(transaction.set_timer(name, delay_ms)?)
 }
 
-fn cancel_timer(mut guest: Guest<'_>, (name,): (List,)) -> Result<()> {
+fn cancel_timer(mut guest: HostContext<'_>, (name,): (List,)) -> Result<()> {
     let name = copy(&guest, &name);
-    Ok(guest.data_mut().change(name.len())?.cancel_timer(name)?)
+    let transaction = guest.data_mut().begin_change(name.len())?;
+    Ok(transaction.cancel_timer(name)?)
 }
 
 type Sent = (WasmStr, WasmStr, WasmStr, WasmList<(WasmStr, WasmStr)>, List, List, List);
 
-fn send(mut guest: Guest<'_>, (destination, method, path, pairs, body, order_key, tag): Sent) -> Result<(u64,)> {
-    guest.data_mut().change(0)?;
+fn send(mut guest: HostContext<'_>, (destination, method, path, pairs, body, order_key, tag): Sent) -> Result<(u64,)> {
+    // A call that may not write fails here, before anything is copied.
+    guest.data_mut().begin_change(0)?;
     let mut headers = Vec::new();
     // One header too many is enough for the transaction to refuse the message.
     for index in 0..=HEADERS_MAX {
         let Some((name, value)) = pairs.get(&mut guest, index).transpose()? else { break };
-        headers.push((text(&mut guest, &name)?, text(&mut guest, &value)?));
+        let name = text(&mut guest, &name)?;
+        let value = text(&mut guest, &value)?;
+        headers.push((name, value));
     }
-    let (method, path) = (text(&mut guest, &method)?, text(&mut guest, &path)?);
+    let method = text(&mut guest, &method)?;
+    let path = text(&mut guest, &path)?;
     let message = Outgoing {
         destination: text(&mut guest, &destination)?,
         request: HttpRequest::new(method, path, headers, copy(&guest, &body)),
         order_key: copy(&guest, &order_key),
         tag: copy(&guest, &tag),
     };
+
+    // The strings were paid for when they were copied.
     let bytes = message.request.body.len() + message.order_key.len() + message.tag.len();
-    Ok((guest.data_mut().change(bytes)?.send(message)?,))
+    let transaction = guest.data_mut().begin_change(bytes)?;
+    let id = transaction.send(message)?;
+    Ok((id,))
 }
 
-fn set_deadline(mut guest: Guest<'_>, (id, delay_ms): (u64, u64)) -> Result<()> {
-    Ok(guest.data_mut().change(0)?.set_deadline(id, delay_ms)?)
+fn set_deadline(mut guest: HostContext<'_>, (id, delay_ms): (u64, u64)) -> Result<()> {
+    Ok(guest.data_mut().begin_change(0)?.set_deadline(id, delay_ms)?)
 }
 
-fn cancel_message(mut guest: Guest<'_>, (id,): (u64,)) -> Result<()> {
-    Ok(guest.data_mut().change(0)?.cancel_message(id)?)
+fn cancel_message(mut guest: HostContext<'_>, (id,): (u64,)) -> Result<()> {
+    Ok(guest.data_mut().begin_change(0)?.cancel_message(id)?)
 }
 
-fn answer_details(mut guest: Guest<'_>, (): ()) -> Result<((u32, bool, u16),)> {
+fn answer_details(mut guest: HostContext<'_>, (): ()) -> Result<((u32, bool, u16),)> {
     guest.data_mut().charge(CALL_STEPS, 0)?;
     Ok((guest.data().answer_details,))
 }
 
-fn start_backfill(mut guest: Guest<'_>, (name, prefix): (WasmStr, List)) -> Result<()> {
-    let (name, prefix) = (text(&mut guest, &name)?, copy(&guest, &prefix));
-    Ok(guest.data_mut().change(prefix.len())?.start_backfill(name, prefix)?)
+fn start_backfill(mut guest: HostContext<'_>, (name, prefix): (WasmStr, List)) -> Result<()> {
+    let name = text(&mut guest, &name)?;
+    let prefix = copy(&guest, &prefix);
+    let transaction = guest.data_mut().begin_change(prefix.len())?;
+    Ok(transaction.start_backfill(name, prefix)?)
 }
 
-fn log(mut guest: Guest<'_>, (text,): (List,)) -> Result<()> {
+fn log(mut guest: HostContext<'_>, (text,): (List,)) -> Result<()> {
     guest.data_mut().charge(CALL_STEPS, text.len())?;
-    let (Host { log, sequence, .. }, kind) = (guest.data(), LogKind::Message);
+    let Host { log, sequence, .. } = guest.data();
+    let kind = LogKind::Message;
     if log.admit(kind) != Admission::Nothing {
         log.write(&LogLine { kind, sequence: *sequence, handler: "", stack: &[], text: text.as_le_slice(&guest) });
     }
     Ok(())
 }
 
-fn abort(guest: Guest<'_>, (message,): (List,)) -> Result<()> {
+fn abort(guest: HostContext<'_>, (message,): (List,)) -> Result<()> {
     let detail = bytes::Bytes::copy_from_slice(prefix(message.as_le_slice(&guest), rules::ABORT_BYTES_MAX));
     Err(Failure { code: FailureCode::Trapped, detail }.into())
 }
 
 /// Copies the entries that one scan returns, and tells whether a limit has ended it.
 fn page<'a>(range: impl Iterator<Item = (Key<'a>, Stored<'a>)>, limit: u32) -> (Vec<Entry>, bool) {
-    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut bytes = 0;
     for (key, value) in range.take(limit as usize) {
         entries.push((key.to_vec(), value.to_vec()));
         bytes += rules::SCAN_ENTRY_BYTES + key.len() + value.len();
@@ -344,13 +379,16 @@ fn page<'a>(range: impl Iterator<Item = (Key<'a>, Stored<'a>)>, limit: u32) -> (
 }
 
 /// Copies a string and pays for it. One that is not valid Unicode is a trap.
-fn text(guest: &mut Guest<'_>, string: &WasmStr) -> Result<String> {
-    let text = string.to_str(&*guest)?;
-    let (bytes, text) = (text.len(), text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned());
-    guest.data_mut().charge(0, bytes).map(|()| text)
+fn text(guest: &mut HostContext<'_>, string: &WasmStr) -> Result<String> {
+    let whole = string.to_str(&*guest)?;
+    let whole_bytes = whole.len();
+    let kept = whole[..whole.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
+    guest.data_mut().charge(0, whole_bytes)?;
+    Ok(kept)
 }
 
-fn copy(guest: &Guest<'_>, list: &List) -> Vec<u8> {
+/// Copies at most [`COPIED_BYTES_MAX`] bytes of a list. The caller pays for them.
+fn copy(guest: &HostContext<'_>, list: &List) -> Vec<u8> {
     prefix(list.as_le_slice(guest), COPIED_BYTES_MAX).to_vec()
 }
 

@@ -3,38 +3,41 @@
 use wasmtime::Result;
 use wasmtime::component::WasmStr;
 
-use super::{COPIED_BYTES_MAX, Guest, List, prefix};
+use super::{COPIED_BYTES_MAX, HostContext, List, prefix};
 use crate::rules::CALL_STEPS;
 
 /// The most digits with which every integer is exact in a 64-bit float.
 const EXACT_DIGITS_MAX: usize = 15;
 
-pub(super) fn encode_utf8(mut guest: Guest<'_>, (text,): (WasmStr,)) -> Result<(Vec<u8>,)> {
+pub(super) fn encode_utf8(mut guest: HostContext<'_>, (text,): (WasmStr,)) -> Result<(Vec<u8>,)> {
     let bytes = text.to_str(&guest)?.len();
     guest.data_mut().charge(CALL_STEPS, 2 * bytes)?;
     Ok((text.to_str(&guest)?.into_owned().into_bytes(),))
 }
 
-pub(super) fn decode_utf8(mut guest: Guest<'_>, (bytes,): (List,)) -> Result<(Option<String>,)> {
+pub(super) fn decode_utf8(mut guest: HostContext<'_>, (bytes,): (List,)) -> Result<(Option<String>,)> {
     guest.data_mut().charge(CALL_STEPS, 2 * bytes.len())?;
     Ok((str::from_utf8(bytes.as_le_slice(&guest)).ok().map(str::to_owned),))
 }
 
-pub(super) fn decode_json(mut guest: Guest<'_>, (bytes,): (List,)) -> Result<(String,)> {
+pub(super) fn decode_json(mut guest: HostContext<'_>, (bytes,): (List,)) -> Result<(String,)> {
     guest.data_mut().charge(CALL_STEPS, 3 * bytes.len())?;
     Ok((simple_json(bytes.as_le_slice(&guest).to_vec()),))
 }
 
-pub(super) fn get_json(mut guest: Guest<'_>, (key,): (WasmStr,)) -> Result<(Option<String>,)> {
+pub(super) fn get_json(mut guest: HostContext<'_>, (key,): (WasmStr,)) -> Result<(Option<String>,)> {
     let key = key.to_str(&guest)?;
-    let (key_bytes, value) = (key.len(), guest.data().get(key.as_bytes())?);
-    guest.data_mut().charge(CALL_STEPS, key_bytes + 2 * value.as_ref().map_or(0, Vec::len))?;
+    let key_bytes = key.len();
+    let value = guest.data().get(key.as_bytes())?;
+    let value_bytes = value.as_ref().map_or(0, Vec::len);
+    guest.data_mut().charge(CALL_STEPS, key_bytes + 2 * value_bytes)?;
     Ok((value.map(simple_json),))
 }
 
-pub(super) fn put_text(mut guest: Guest<'_>, (key, value): (WasmStr, WasmStr)) -> Result<()> {
+pub(super) fn put_text(mut guest: HostContext<'_>, (key, value): (WasmStr, WasmStr)) -> Result<()> {
     let copy = |text: WasmStr| text.to_str(&guest).map(|text| prefix(text.as_bytes(), COPIED_BYTES_MAX).to_vec());
-    let (key, value) = (copy(key)?, copy(value)?);
+    let key = copy(key)?;
+    let value = copy(value)?;
     guest.data_mut().write(&key, Some(&value))
 }
 
@@ -43,16 +46,25 @@ fn simple_json(bytes: Vec<u8>) -> String {
     if is_simple(&bytes) { String::from_utf8(bytes).unwrap_or_default() } else { String::new() }
 }
 
+/// Returns whether the text outside of strings has no tab, no byte beyond ASCII, no exponent, and no integer part of
+/// more than [`EXACT_DIGITS_MAX`] digits. This does not check that the text is JSON.
 fn is_simple(json: &[u8]) -> bool {
-    let (mut bytes, mut digits, mut is_fraction) = (json.iter(), 0, false);
+    let mut bytes = json.iter();
+    // The length of the current run of digits, and whether it follows a decimal point.
+    let mut digits = 0;
+    let mut is_fraction = false;
     while let Some(byte) = bytes.next() {
         match byte {
             b'0'..=b'9' if digits == EXACT_DIGITS_MAX && !is_fraction => return false,
             b'0'..=b'9' => digits += 1,
             b'e' | b'E' if digits > 0 => return false,
             b'\t' | 0x80.. => return false,
-            _ => (digits, is_fraction) = (0, *byte == b'.'),
+            _ => {
+                digits = 0;
+                is_fraction = *byte == b'.';
+            }
         }
+        // Skip a string up to its closing quote. The byte after a backslash does not close it.
         if *byte == b'"' {
             while bytes.find(|byte| matches!(byte, b'"' | b'\\')) == Some(&b'\\') {
                 bytes.next();

@@ -49,14 +49,18 @@ impl Memories {
         (LENT.take(), result)
     }
 
+    /// Returns the region for the next memory that the instantiation creates, which has this initial size.
     fn provide(&mut self, bytes: usize) -> io::Result<Shared> {
         let contents = self.contents.get(self.provided).filter(|contents| contents.memory_bytes() == bytes);
         let contents = contents.ok_or_else(|| io::Error::other("the host has no such memory"))?;
-        if self.regions.len() == self.provided {
-            self.regions.push(Shared(Arc::new(Mutex::new(Region::map(Arc::clone(contents))?))));
+        let has_recycled_region = self.regions.len() != self.provided;
+        if !has_recycled_region {
+            let region = Region::map(Arc::clone(contents))?;
+            self.regions.push(Shared(Arc::new(Mutex::new(region))));
         }
+        let region = self.regions[self.provided].clone();
         self.provided += 1;
-        Ok(self.regions[self.provided - 1].clone())
+        Ok(region)
     }
 
     /// Gives the memories their initial contents, and leaves their sizes alone. The memories must be in the data of
@@ -70,7 +74,8 @@ impl Memories {
         for Shared(region) in &mut self.regions {
             let region = Arc::get_mut(region).ok_or_else(|| io::Error::other("the memory is still in use"))?;
             let region = region.get_mut().unwrap_or_else(PoisonError::into_inner);
-            region.restore().and_then(|()| region.shrink())?;
+            region.restore()?;
+            region.shrink()?;
         }
         self.provided = 0;
         Ok(self)
@@ -122,6 +127,7 @@ unsafe impl MemoryCreator for Creator {
         guard_bytes: usize,
     ) -> Result<Box<dyn LinearMemory>, String> {
         assert!(reserved_bytes == Some(ADDRESSABLE_BYTES) && guard_bytes <= GUARD_BYTES, "the engine is configured");
-        Ok(Box::new(LENT.with_borrow_mut(|memories| memories.provide(minimum)).map_err(|error| error.to_string())?))
+        let region = LENT.with_borrow_mut(|memories| memories.provide(minimum)).map_err(|error| error.to_string())?;
+        Ok(Box::new(region))
     }
 }

@@ -16,7 +16,9 @@ pub(super) fn private_pages(start: *const u8, bytes: usize) -> Option<Vec<usize>
     let pagemap = PAGEMAP.as_ref()?;
     let page_bytes = rustix::param::page_size();
     let mut entries = vec![[0; ENTRY_BYTES]; bytes.div_ceil(page_bytes)];
-    pagemap.read_exact_at(entries.as_flattened_mut(), (start.addr() / page_bytes * ENTRY_BYTES) as u64).ok()?;
+    let first_page = start.addr() / page_bytes;
+    pagemap.read_exact_at(entries.as_flattened_mut(), (first_page * ENTRY_BYTES) as u64).ok()?;
+
     let is_private = |entry: u64| entry & (PRESENT | SWAPPED) != 0 && entry & OF_A_FILE == 0;
     let private = entries.into_iter().enumerate().filter(|(_, entry)| is_private(u64::from_ne_bytes(*entry)));
     Some(private.map(|(page, _)| page * page_bytes).collect())

@@ -48,12 +48,21 @@ impl Method {
         let contents = Contents::new(Image { memory_bytes: 2 * PAGE_BYTES, start: 0, data });
         let Ok(mut region) = Region::map(Arc::new(contents)) else { return false };
         let bytes = [region.base, region.base.wrapping_add(PAGE_BYTES as usize)];
-        (0..2).all(|_| {
-            // SAFETY: Both bytes are accessible, and nothing else refers to them.
-            bytes.iter().for_each(|byte| unsafe { byte.write_volatile(2) });
+        for _ in 0..2 {
+            for byte in bytes {
+                // SAFETY: Both bytes are accessible, and nothing else refers to them.
+                unsafe { byte.write_volatile(2) };
+            }
+            if region.restore_by(*self).is_err() {
+                return false;
+            }
             // SAFETY: As above.
-            region.restore_by(*self).is_ok() && bytes.map(|byte| unsafe { byte.read_volatile() }) == [1, 0]
-        })
+            let restored = bytes.map(|byte| unsafe { byte.read_volatile() });
+            if restored != [1, 0] {
+                return false;
+            }
+        }
+        true
     }
 }
 
@@ -79,10 +88,18 @@ impl Contents {
 
     /// Returns the page at this address, unless it is outside the data.
     fn page(&self, address: usize, bytes: usize) -> Option<&[u8]> {
-        self.image.data.get(address.checked_sub(self.image.start as usize)?..)?.get(..bytes)
+        let offset = address.checked_sub(self.image.start as usize)?;
+        self.image.data.get(offset..)?.get(..bytes)
     }
 }
 
+/// The mapping of one linear memory. This one has grown, and has then been shrunk for another instance:
+///
+/// ```text
+/// | guard | zeros | image data | zeros | inaccessible, zeroed | inaccessible | guard |
+///         ^ base                       ^ accessible_bytes     ^ reached_bytes
+///         <---------------------- ADDRESSABLE_BYTES ------------------------->
+/// ```
 pub(super) struct Region {
     base: *mut u8,
     contents: Arc<Contents>,
@@ -105,8 +122,10 @@ impl Region {
         let mut region = Region { base, contents, accessible_bytes: 0, reached_bytes: 0, wasted: 0 };
         system::avoid_huge_pages(base, ADDRESSABLE_BYTES);
         region.grow_to(region.contents.memory_bytes())?;
+
         let Contents { image: Image { start, data, .. }, file } = &*region.contents;
-        let (target, access) = (base.wrapping_add(*start as usize), ProtFlags::READ | ProtFlags::WRITE);
+        let target = base.wrapping_add(*start as usize);
+        let access = ProtFlags::READ | ProtFlags::WRITE;
         match file {
             _ if data.is_empty() => {}
             // SAFETY: The data lies within the accessible part, which nothing uses yet.
@@ -127,7 +146,8 @@ impl Region {
 
     pub fn grow_to(&mut self, bytes: usize) -> io::Result<()> {
         self.protect(self.accessible_bytes, bytes, MprotectFlags::READ | MprotectFlags::WRITE)?;
-        (self.accessible_bytes, self.reached_bytes) = (bytes, self.reached_bytes.max(bytes));
+        self.accessible_bytes = bytes;
+        self.reached_bytes = self.reached_bytes.max(bytes);
         Ok(())
     }
 
@@ -158,21 +178,31 @@ impl Region {
 
     fn restore_by(&mut self, method: Method) -> io::Result<()> {
         let page_bytes = rustix::param::page_size();
+        // Without the file, releasing a page would uncover zeros in place of the data.
         if self.contents.file.is_none() {
             return Err(io::ErrorKind::Unsupported.into());
         }
+
         let may_overwrite = method == Method::Overwrite && self.reached_bytes <= EXAMINED_BYTES_MAX;
-        let private = may_overwrite.then(|| pagemap::private_pages(self.base, self.reached_bytes)).flatten();
-        let is_worthwhile =
-            |pages: &Vec<usize>| pages.len() * page_bytes <= KEPT_BYTES_MAX && self.wasted <= pages.len() * FAULT_COST;
-        let Some(private) = private.filter(is_worthwhile) else { return self.release() };
+        if !may_overwrite {
+            return self.release();
+        }
+        let Some(private) = pagemap::private_pages(self.base, self.reached_bytes) else { return self.release() };
+        let keeps_too_much = private.len() * page_bytes > KEPT_BYTES_MAX;
+        let costs_more_than_faults = self.wasted > private.len() * FAULT_COST;
+        if keeps_too_much || costs_more_than_faults {
+            return self.release();
+        }
+
         for address in private {
             let has_changed = address < self.accessible_bytes && {
                 // SAFETY: The page is accessible, and nothing else refers to it.
                 let page = unsafe { slice::from_raw_parts_mut(self.base.add(address), page_bytes) };
                 overwrite(page, self.contents.page(address, page_bytes))
             };
-            self.wasted += usize::from(!has_changed);
+            if !has_changed {
+                self.wasted += 1;
+            }
         }
         Ok(())
     }
@@ -181,7 +211,8 @@ impl Region {
     fn release(&mut self) -> io::Result<()> {
         // SAFETY: The range is part of this mapping, and nothing refers to it.
         unsafe { system::drop_private_pages(self.base, self.reached_bytes) }?;
-        (self.reached_bytes, self.wasted) = (self.accessible_bytes, 0);
+        self.reached_bytes = self.accessible_bytes;
+        self.wasted = 0;
         Ok(())
     }
 }

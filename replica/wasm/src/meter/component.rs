@@ -30,24 +30,37 @@ pub(super) fn rewrite(
     restores: bool,
 ) -> Result<(Vec<u8>, Option<SourceMap>), CodeError> {
     let (mapped_module, mut map) = survey.source_map.clone().unzip();
-    let (mut layouts, mut modules) = (survey.components.iter(), survey.modules.iter().enumerate());
+    let mut layouts = survey.components.iter();
+    let mut modules = survey.modules.iter().enumerate();
     let mut begin = || Rewriter::new(*layouts.next().expect("the survey lists every component"), restores);
-    let (mut current, mut parents, mut in_module) = (begin(), Vec::new(), false);
+
+    let mut current = begin();
+    // The components that enclose `current`, from the outermost.
+    let mut parents = Vec::new();
+    // A module is rewritten as a whole when it starts, so its own sections are skipped here.
+    let mut in_module = false;
     for payload in parser().parse_all(file) {
         match payload? {
             Payload::End(_) if in_module => in_module = false,
             _ if in_module => {}
             Payload::ModuleSection { unchecked_range, .. } => {
                 let (index, surveyed) = modules.next().expect("the survey lists every module");
-                let map = map.as_mut().filter(|_| mapped_module == Some(index));
-                let (counters, may_give_stack) = (current.is_metered(), survey.may_give_stack);
-                let additions = Additions { counters, variables: counters && restores, may_give_stack };
+                let map = if mapped_module == Some(index) { map.as_mut() } else { None };
+                let is_metered = current.is_metered();
+                let additions = Additions {
+                    counters: is_metered,
+                    variables: is_metered && restores,
+                    may_give_stack: survey.may_give_stack,
+                };
                 let module = module::rewrite(&file[unchecked_range], surveyed, additions, map)?;
                 current.modules.push(&surveyed.state);
                 current.output.section(&RawSection { id: ComponentSectionId::CoreModule.into(), data: &module });
                 in_module = true;
             }
-            Payload::ComponentSection { .. } => parents.push(std::mem::replace(&mut current, begin())),
+            Payload::ComponentSection { .. } => {
+                let parent = std::mem::replace(&mut current, begin());
+                parents.push(parent);
+            }
             Payload::End(_) => {
                 let Some(parent) = parents.pop() else { break };
                 let child = std::mem::replace(&mut current, parent).finish();
@@ -56,7 +69,8 @@ pub(super) fn rewrite(
             payload => current.section(file, payload)?,
         }
     }
-    Ok((current.finish().finish(), map))
+    let outermost = current.finish();
+    Ok((outermost.finish(), map))
 }
 
 struct Rewriter<'a> {
@@ -100,6 +114,7 @@ impl Rewriter<'_> {
         Ok(())
     }
 
+    /// Passes the counters to each core instance, and collects the instances' mutable globals for the restorer.
     fn core_instances(&mut self, section: InstanceSectionReader<'_>) -> Result<(), CodeError> {
         let mut instances = InstanceSection::new();
         for instance in section {
@@ -109,9 +124,11 @@ impl Rewriter<'_> {
                     let own = args.iter().map(|argument| (argument.name, ModuleArg::Instance(argument.index + 1)));
                     let all: Vec<_> = own.chain([(counters::MODULE, ModuleArg::Instance(COUNTERS))]).collect();
                     instances.instantiate(module_index + 1, all);
-                    for (index, ty) in self.modules[module_index as usize].variables.iter().filter(|_| self.restores) {
-                        let ty = RoundtripReencoder.global_type(*ty)?;
-                        self.variables.push(Variable { instance: self.last_instance, index: *index, ty });
+                    if self.restores {
+                        for (index, ty) in &self.modules[module_index as usize].variables {
+                            let ty = RoundtripReencoder.global_type(*ty)?;
+                            self.variables.push(Variable { instance: self.last_instance, index: *index, ty });
+                        }
                     }
                 }
                 instance => RoundtripReencoder.parse_instance(&mut instances, instance)?,
@@ -179,11 +196,15 @@ impl Rewriter<'_> {
         self.output
     }
 
+    /// Adds the restorer's module, and instantiates it with each instance that has mutable globals.
     fn add_restorer(&mut self) {
-        let owners = self.variables.chunk_by(|a, b| a.instance == b.instance).map(|group| group[0].instance);
+        let by_instance = self.variables.chunk_by(|left, right| left.instance == right.instance);
+        let owners = by_instance.map(|variables| variables[0].instance);
         let arguments: Vec<_> = owners.map(|owner| (owner.to_string(), ModuleArg::Instance(owner))).collect();
+        // The restorer follows the counters' module and the guest's own.
+        let restorer_index = self.modules.len() as u32 + 1;
         let mut instances = InstanceSection::new();
-        instances.instantiate(self.modules.len() as u32 + 1, arguments);
+        instances.instantiate(restorer_index, arguments);
         self.output.section(&ModuleSection(&restorer::module(&self.variables))).section(&instances);
         self.last_instance += 1;
     }

@@ -35,7 +35,9 @@ const TAKE_SPARE_PAGES: u32 = 3;
 pub(super) const FUNCTIONS: [(&str, u32); 4] =
     [("stop", 0), ("charge-bytes", 1), ("charge-elements", 1), ("take-spare-pages", 1)];
 
+/// The function in which [`STOP`] traps if the depth is exceeded. The host recognises its frame.
 pub(super) const TOO_DEEP: u32 = 4;
+/// The function behind [`SWAP_EXPORT`].
 const SWAP: u32 = 5;
 
 /// Marks a value of [`STEPS`] as a position. No budget is this large, and a failed call needs no count.
@@ -81,7 +83,8 @@ pub(super) fn module() -> Module {
     add_types(&mut types);
     types.ty().function([ValType::I64], [ValType::I64]);
 
-    let (mut globals, mut exports) = (GlobalSection::new(), ExportSection::new());
+    let mut globals = GlobalSection::new();
+    let mut exports = ExportSection::new();
     for (name, initial) in GLOBALS.into_iter().zip([START_STEPS, DEPTH_MAX, 0]) {
         exports.export(name, ExportKind::Global, globals.len());
         globals.global(COUNTER, &ConstExpr::i64_const(initial as i64));
@@ -91,6 +94,7 @@ pub(super) fn module() -> Module {
         exports.export(name, ExportKind::Func, functions.len());
         functions.function(ty);
     }
+    // The types of `TOO_DEEP` and `SWAP`, which guest modules do not import.
     functions.function(0).function(2);
     exports.export(SWAP_EXPORT, ExportKind::Func, SWAP);
 
@@ -101,12 +105,22 @@ pub(super) fn module() -> Module {
     module
 }
 
+/// Returns the bodies of the module's functions, in the order of their indices.
 fn code() -> CodeSection {
-    let [mut stop, mut too_deep, mut swap, mut take] = [(); 4].map(|()| Function::new([]));
+    // if depth < 0 { too_deep() }; trap
+    let mut stop = Function::new([]);
     stop.instructions().global_get(DEPTH).i64_const(0).i64_lt_s().if_(BlockType::Empty).call(TOO_DEEP).end();
     stop.instructions().unreachable().end();
+
+    let mut too_deep = Function::new([]);
     too_deep.instructions().unreachable().end();
+
+    // result = steps; steps = argument
+    let mut swap = Function::new([]);
     swap.instructions().global_get(STEPS).local_get(0).global_set(STEPS).end();
+
+    // result = spare_page; spare_page += argument
+    let mut take = Function::new([]);
     take.instructions().global_get(SPARE_PAGE).i32_wrap_i64();
     take.instructions().global_get(SPARE_PAGE).local_get(0).i64_extend_i32_u().i64_add().global_set(SPARE_PAGE).end();
 
@@ -117,6 +131,8 @@ fn code() -> CodeSection {
     code
 }
 
+/// Returns a function that subtracts `units / units_per_step + 1` steps and checks the counter. It returns its argument
+/// `units`, which thus stays on the stack for the bulk instruction. `units_per_step` must be a power of two.
 fn charge(units_per_step: u64) -> Function {
     let mut function = Function::new([]);
     let mut code = function.instructions();

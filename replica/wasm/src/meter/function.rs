@@ -3,6 +3,21 @@
 //! A step pays in advance for [`INSTRUCTIONS_PER_STEP`] instructions. The function's entry and each turn of a loop take
 //! a step and check the counters. Between them, another step is taken wherever the longest path has used up the last
 //! one. A turn of an interpreter's loop therefore costs only the branch that it runs.
+//!
+//! A rewritten function with one loop looks like this:
+//!
+//! ```text
+//! steps -= 1 + variables / 32; depth -= weight; stop if either is negative
+//! block                                  a `return` becomes a branch to this block's end
+//!   loop
+//!     steps -= 1; stop if negative
+//!     (32 instructions)
+//!     steps -= 1                         unchecked
+//!     (up to 32 more)
+//!   end
+//! end
+//! depth += weight
+//! ```
 
 use wasm_encoder::{BlockType, InstructionSink};
 use wasmparser::{BinaryReaderError, FunctionBody, Operator};
@@ -30,9 +45,12 @@ pub(super) fn rewrite(
     first_type: Option<u32>,
     positions: Positions<'_>,
 ) -> Result<Vec<u8>, BinaryReaderError> {
-    let (bytes, base) = (body.as_bytes(), body.range().start);
+    // The reader's positions count from the start of the module, and those of the rows from the start of the body.
+    let bytes = body.as_bytes();
+    let base = body.range().start;
     let mut operators = body.get_operators_reader()?;
-    let output = bytes[..operators.original_position() - base].to_vec();
+    let locals = &bytes[..operators.original_position() - base];
+    let output = locals.to_vec();
     let (notes_position, rows) = match positions {
         Positions::Offsets(rows) => (false, rows),
         Positions::InParameter => (true, &mut [][..]),
@@ -40,18 +58,24 @@ pub(super) fn rewrite(
     // A row at 0 stays in place, and so covers the check at the entry.
     let mut rows = rows.iter_mut().filter(|row| row.position > 0).peekable();
     let mut rewriter = Rewriter { output, first_type, notes_position, used: 0, labels: Vec::new(), unchecked_steps: 0 };
+
     rewriter.enter(frame, results);
     while !operators.eof() {
-        let (operator, start) = operators.read_with_offset()?;
-        while let Some(row) = rows.next_if(|row| row.position as usize <= start - base) {
+        let (operator, position) = operators.read_with_offset()?;
+        let start = position - base;
+        let end = operators.original_position() - base;
+        while let Some(row) = rows.next_if(|row| row.position as usize <= start) {
             row.position = rewriter.output.len() as u32;
         }
         rewriter.pay(&operator);
-        rewriter.copy(&operator, &bytes[start - base..operators.original_position() - base]);
+        rewriter.copy(&operator, &bytes[start..end]);
         rewriter.follow(&operator)?;
     }
     rewriter.leave(frame);
-    rows.for_each(|row| row.position = rewriter.output.len() as u32);
+
+    for row in rows {
+        row.position = rewriter.output.len() as u32;
+    }
     Ok(rewriter.output)
 }
 
@@ -63,6 +87,7 @@ struct Rewriter {
     used: u32,
     /// The open blocks, from the outermost.
     labels: Vec<Label>,
+    /// The number of places in the function that take a step without a check.
     unchecked_steps: u32,
 }
 
@@ -94,11 +119,13 @@ impl Rewriter {
         self.subtract(STEPS, i64::from(1 + frame.variables / INSTRUCTIONS_PER_STEP));
         self.subtract(DEPTH, frame.weight as i64);
         let notes_position = self.notes_position;
+        // The bitwise or is negative if either counter is, so one check covers both.
         counters::stop_if_negative(self.code().global_get(STEPS).global_get(DEPTH).i64_or(), notes_position);
         self.code().block(results);
         self.labels.push(Label::default());
     }
 
+    /// Gives the frame's depth back, and ends the function. The body's own `end` has closed the block of `enter`.
     fn leave(&mut self, frame: Frame) {
         self.subtract(DEPTH, -(frame.weight as i64));
         if self.unchecked_steps > UNCHECKED_STEPS_MAX {
@@ -130,7 +157,9 @@ impl Rewriter {
     /// Emits an instruction, whose original encoding is `bytes`.
     fn copy(&mut self, operator: &Operator<'_>, bytes: &[u8]) {
         use Operator::*;
-        let (functions, globals) = (counters::FUNCTIONS.len() as u32, counters::GLOBALS.len() as u32);
+        // The counters' imports come first, so the module's own functions and globals move up by these numbers.
+        let functions = counters::FUNCTIONS.len() as u32;
+        let globals = counters::GLOBALS.len() as u32;
         let outermost = self.labels.len() as u32 - 1;
         match *operator {
             Call { function_index } => _ = self.code().call(function_index + functions),
@@ -153,7 +182,8 @@ impl Rewriter {
         }
     }
 
-    /// Follows the control flow after an instruction.
+    /// Follows the control flow after an instruction. No path continues past an unconditional jump, so `used` is 0
+    /// there.
     fn follow(&mut self, operator: &Operator<'_>) -> Result<(), BinaryReaderError> {
         match operator {
             Operator::Block { .. } => self.labels.push(Label::default()),
@@ -165,6 +195,7 @@ impl Rewriter {
                 self.used = 0;
             }
             Operator::Else => {
+                // The first arm jumps to the end of the block, and the second starts where the `if` was.
                 self.branch(0);
                 self.used = std::mem::take(&mut self.labels.last_mut().expect("validated").otherwise);
             }
@@ -178,7 +209,9 @@ impl Rewriter {
                 self.used = 0;
             }
             Operator::BrTable { targets } => {
-                targets.targets().try_for_each(|target| target.map(|target| self.branch(target)))?;
+                for target in targets.targets() {
+                    self.branch(target?);
+                }
                 self.branch(targets.default());
                 self.used = 0;
             }
@@ -188,6 +221,7 @@ impl Rewriter {
         Ok(())
     }
 
+    /// Notes a path to the label at this depth. A branch to a loop needs no note, because each turn starts a new step.
     fn branch(&mut self, relative_depth: u32) {
         let label = self.labels.iter_mut().nth_back(relative_depth as usize).expect("validated");
         if !label.is_loop {

@@ -47,19 +47,24 @@ pub(crate) fn instrument(original: &[u8]) -> Result<Metered, CodeError> {
     let survey = survey::survey(original)?;
     // A component in which the restorer collides with a name or a limit still runs, in a new instance each time.
     let may_restore = survey.modules.iter().all(|module| module.state.is_restorable());
-    let restorable = may_restore.then(|| rewrite(original, &survey, true).ok()).flatten();
-    let is_restorable = restorable.is_some();
-    let (component, source_map) = restorable.map_or_else(|| rewrite(original, &survey, false), Ok)?;
+    let with_restorer = if may_restore { rewrite(original, &survey, true).ok() } else { None };
+    let is_restorable = with_restorer.is_some();
+    let (component, source_map) = match with_restorer {
+        Some(rewritten) => rewritten,
+        None => rewrite(original, &survey, false)?,
+    };
 
+    // Each module that defines a memory gets one image, which all instances of that module share.
     let mut owners = survey.memories.clone();
     owners.sort_unstable();
     owners.dedup();
+    let image_position = |owner: &usize| owners.partition_point(|other| other < owner) as u32;
     let setup = Setup {
         instantiation_steps: survey.instantiation_steps,
         source_map: source_map.map(|map| map.encode()).unwrap_or_default(),
         is_restorable,
         images: owners.iter().map(|owner| survey.modules[*owner].state.image()).collect(),
-        memories: survey.memories.iter().map(|owner| owners.partition_point(|it| it < owner) as u32).collect(),
+        memories: survey.memories.iter().map(image_position).collect(),
     };
     Ok(Metered { component, setup })
 }

@@ -24,6 +24,7 @@ pub(super) struct Additions {
     pub counters: bool,
     /// The exports for the restorer.
     pub variables: bool,
+    /// Whether the host may ask a trapped instance for its stack, for which `memory.grow` must hand out spare pages.
     pub may_give_stack: bool,
 }
 
@@ -93,6 +94,7 @@ impl Rewriter<'_> {
         }
     }
 
+    /// Moves the index of a function or a global past the `imports` of that kind that a metered module gets.
     fn shift(&self, index: u32, imports: usize) -> u32 {
         if self.metered { index.saturating_add(imports as u32) } else { index }
     }
@@ -120,6 +122,7 @@ impl Reencode for Rewriter<'_> {
                 [] => BlockType::Empty,
                 [result] => BlockType::Result(result),
                 _ => {
+                    // A block with several results needs a type of its own.
                     types.ty().function([], results);
                     BlockType::FunctionType(types.len() - 1)
                 }
@@ -137,6 +140,7 @@ impl Reencode for Rewriter<'_> {
         utils::parse_import_section(self, imports, section)
     }
 
+    /// Adds an import or export section to a module that lacks it, at the place that the order of sections requires.
     fn intersperse_section_hook(
         &mut self,
         module: &mut Module,
@@ -149,7 +153,8 @@ impl Reencode for Rewriter<'_> {
             module.section(&imports);
         }
         use SectionId::{Code, Data, DataCount, Element, Start};
-        if self.lacks_variables && matches!(before, None | Some(Start | Element | DataCount | Code | Data)) {
+        let is_past_exports = matches!(before, None | Some(Start | Element | DataCount | Code | Data));
+        if self.lacks_variables && is_past_exports {
             let mut exports = ExportSection::new();
             self.add_exports(&mut exports);
             module.section(&exports);
@@ -171,9 +176,14 @@ impl Reencode for Rewriter<'_> {
     }
 
     fn parse_data(&mut self, data: &mut DataSection, segment: Data<'_>) -> Result<(), Error> {
+        if self.state.keeps_data {
+            return utils::parse_data(self, data, segment);
+        }
+        // The image has the data. The segments stay only if an instruction refers to them by index.
+        if !self.state.names_data {
+            return Ok(());
+        }
         match segment.kind {
-            _ if self.state.keeps_data => return utils::parse_data(self, data, segment),
-            _ if !self.state.names_data => {}
             DataKind::Passive => _ = data.passive(segment.data.iter().copied()),
             // After the instantiation, an active segment is empty.
             DataKind::Active { .. } => _ = data.passive([]),
@@ -201,11 +211,15 @@ impl Reencode for Rewriter<'_> {
                 Some(_) if self.takes_position[ty] => Positions::InParameter,
                 _ => Positions::Offsets(&mut []),
             };
-            code.raw(&function::rewrite(&body, self.frames[index], self.results[ty], first_type, positions)?);
+            let rewritten = function::rewrite(&body, self.frames[index], self.results[ty], first_type, positions)?;
+            code.raw(&rewritten);
             return Ok(());
         }
+
+        // Without counters, a function must do no work: an empty one stays empty, and any other traps.
         let mut stub = Function::new([]);
-        if !matches!(body.get_operators_reader()?.read()?, Operator::End) {
+        let is_empty = matches!(body.get_operators_reader()?.read()?, Operator::End);
+        if !is_empty {
             stub.instructions().unreachable();
         }
         stub.instructions().end();

@@ -25,22 +25,30 @@ pub(super) fn export_name(index: u32) -> String {
 
 /// Builds the module. It imports from each instance under that instance's index.
 pub(super) fn module(variables: &[Variable]) -> Module {
-    let (mut imports, mut copies) = (ImportSection::new(), GlobalSection::new());
-    let [mut save, mut restore] = [(); 2].map(|()| Function::new([]));
+    let mut imports = ImportSection::new();
+    let mut copies = GlobalSection::new();
+    let mut save = Function::new([]);
+    let mut restore = Function::new([]);
     for (original, Variable { instance, index, ty }) in (0..).zip(variables) {
+        // The imported globals come first in the index space, and their copies follow in the same order.
         let copy = variables.len() as u32 + original;
         imports.import(&instance.to_string(), &export_name(*index), *ty);
         copies.global(*ty, &zero(ty.val_type));
         save.instructions().global_get(original).global_set(copy);
         restore.instructions().global_get(copy).global_set(original);
     }
-    let (mut types, mut functions, mut code) = (TypeSection::new(), FunctionSection::new(), CodeSection::new());
+
+    let mut types = TypeSection::new();
+    let mut functions = FunctionSection::new();
+    let mut code = CodeSection::new();
     types.ty().function([], []);
     for mut function in [save, restore] {
         function.instructions().end();
         functions.function(0);
         code.function(&function);
     }
+
+    // Function 0 is `save`, and function 1 is `restore`.
     let mut exports = ExportSection::new();
     exports.export(RESTORE_EXPORT, ExportKind::Func, 1);
     let mut module = Module::new();

@@ -37,7 +37,8 @@ impl Setup {
 
     pub fn read(reader: &mut Reader<&[u8]>) -> Result<Setup, DecodeError> {
         let image = |reader: &mut Reader<&[u8]>| {
-            let (memory_bytes, start) = (reader.u64("memory size")?, reader.u64("address")?);
+            let memory_bytes = reader.u64("memory size")?;
+            let start = reader.u64("address")?;
             Ok(Image { memory_bytes, start, data: reader.bytes("data")?.to_vec() })
         };
         Ok(Setup {

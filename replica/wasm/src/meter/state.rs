@@ -10,7 +10,8 @@ use super::setup::{Image, PAGE_BYTES};
 
 #[derive(Default)]
 pub(super) struct State<'a> {
-    globals: u32,
+    /// The number of globals that the module imports, which precede its own in the index space.
+    imported_globals: u32,
     /// The mutable globals that the module defines, with their indices.
     pub variables: Vec<(u32, GlobalType)>,
     /// The initial size of the memory that the module defines.
@@ -31,16 +32,22 @@ impl<'a> State<'a> {
         match payload {
             Payload::ImportSection(section) => {
                 for import in section.clone().into_imports() {
-                    self.globals += u32::from(matches!(import?.ty, TypeRef::Global(_)));
+                    if matches!(import?.ty, TypeRef::Global(_)) {
+                        self.imported_globals += 1;
+                    }
                 }
             }
             Payload::GlobalSection(section) => {
-                for (index, global) in (self.globals..).zip(section.clone()) {
-                    self.variables.extend(Some((index, global?.ty)).filter(|(_, ty)| ty.mutable));
+                for (index, global) in (self.imported_globals..).zip(section.clone()) {
+                    let ty = global?.ty;
+                    if ty.mutable {
+                        self.variables.push((index, ty));
+                    }
                 }
             }
             Payload::MemorySection(section) => {
-                self.memory_bytes = section.clone().into_iter().next().transpose()?.map(|it| it.initial * PAGE_BYTES);
+                let memory = section.clone().into_iter().next().transpose()?;
+                self.memory_bytes = memory.map(|memory| memory.initial * PAGE_BYTES);
             }
             Payload::DataSection(section) => {
                 for segment in section.clone() {
@@ -49,6 +56,7 @@ impl<'a> State<'a> {
                         self.note_segment(constant(&offset_expr), segment.data);
                     }
                 }
+                // An image includes the gaps between its segments, so a few distant ones could make it huge.
                 let (start, end) = self.extent();
                 self.keeps_data |= end - start > CODE_BYTES_MAX as u64;
                 if self.keeps_data {
@@ -60,10 +68,17 @@ impl<'a> State<'a> {
         Ok(())
     }
 
+    /// Notes an active segment, whose address is `None` unless it is a constant.
     fn note_segment(&mut self, address: Option<u64>, data: &'a [u8]) {
-        match address.filter(|address| Some(address + data.len() as u64) <= self.memory_bytes) {
-            Some(address) => self.segments.extend(Some((address, data)).filter(|_| !data.is_empty())),
-            None => self.keeps_data = true,
+        let (Some(address), Some(memory_bytes)) = (address, self.memory_bytes) else {
+            self.keeps_data = true;
+            return;
+        };
+        let end = address + data.len() as u64;
+        if end > memory_bytes {
+            self.keeps_data = true;
+        } else if !data.is_empty() {
+            self.segments.push((address, data));
         }
     }
 
@@ -105,6 +120,7 @@ impl<'a> State<'a> {
     }
 }
 
+/// Returns the value of an expression that consists of one `i32.const`.
 fn constant(expression: &ConstExpr<'_>) -> Option<u64> {
     let mut operators = expression.get_operators_reader();
     match (operators.read().ok()?, operators.read().ok()?) {

@@ -104,6 +104,7 @@ struct OpenComponent {
 }
 
 impl OpenComponent {
+    /// Gives the component a role. It may have any amount of code of its own, or else one instance with code.
     fn assume(&mut self, role: Role) -> Result<(), CodeError> {
         match (self.role, role) {
             (Role::Stub, _) | (Role::Metered, Role::Metered) => self.role = role,
@@ -153,11 +154,15 @@ pub(super) fn parser() -> Parser {
 
 impl<'a> Surveyor<'a> {
     fn payload(&mut self, payload: Payload<'a>) -> Result<(), CodeError> {
-        if let (Payload::CustomSection(section), Some(_), None) = (&payload, &self.module, &self.survey.source_map)
+        if let Payload::CustomSection(section) = &payload
             && section.name() == SourceMap::SECTION
+            && self.module.is_some()
+            && self.survey.source_map.is_none()
+            && let Some(map) = SourceMap::decode(section.data())
         {
-            self.survey.source_map = SourceMap::decode(section.data()).map(|map| (self.survey.modules.len() - 1, map));
+            self.survey.source_map = Some((self.survey.modules.len() - 1, map));
         }
+
         match (self.validator.payload(&payload)?, &mut self.module) {
             (ValidPayload::Func(function, body), _) => {
                 self.function(function.into_validator(Default::default()), &body)
@@ -214,8 +219,10 @@ impl<'a> Surveyor<'a> {
                 }
             }
             Payload::ComponentInstanceSection(section) => {
+                // The validator has counted this section already, so its instances are the last ones.
                 let end = self.validator.types(0).expect("a component is open").component_instance_count();
-                for (index, instance) in (end - section.count()..).zip(section) {
+                let first = end - section.count();
+                for (index, instance) in (first..).zip(section) {
                     self.component_instance(index, &instance?)?;
                 }
             }
@@ -254,7 +261,8 @@ impl<'a> Surveyor<'a> {
     }
 
     fn end_component(&mut self, types: &Types) -> Result<(), CodeError> {
-        let (types, parent) = (types.as_ref(), self.parents.pop());
+        let types = types.as_ref();
+        let parent = self.parents.pop();
         let OpenComponent { position, mut role, cost, lowers_after_lifting, .. } = std::mem::take(&mut self.component);
         match parent {
             Some(parent) => {
@@ -263,10 +271,13 @@ impl<'a> Surveyor<'a> {
             }
             None => {
                 world::check(types, &self.imports)?;
-                (self.survey.instantiation_steps, self.survey.memories) = (cost.steps, cost.memories);
+                self.survey.instantiation_steps = cost.steps;
+                self.survey.memories = cost.memories;
                 self.survey.may_give_stack = world::World::of(&self.imports).is_application();
                 // The host needs counters even if there is no code.
-                role = if role == Role::Stub { Role::Metered } else { role };
+                if role == Role::Stub {
+                    role = Role::Metered;
+                }
             }
         }
         // Such a component could call itself through the canonical ABI, whose copying has no counters.
@@ -351,22 +362,32 @@ fn measure(
     validator.read_locals(&mut body.get_binary_reader())?;
     let variables = validator.len_locals() + results;
 
-    let (mut operands, mut computations, mut loops) = (0, 0, 0);
+    let mut operands_max = 0;
+    let mut computations = 0;
+    let mut loops = 0;
     let mut operators = body.get_operators_reader()?;
     while !operators.eof() {
         let (operator, offset) = operators.read_with_offset()?;
         validator.op(offset, &operator)?;
         state.note_instruction(&operator);
-        operands = operands.max(validator.operand_stack_height());
+        operands_max = operands_max.max(validator.operand_stack_height());
+        if computes(&operator) {
+            computations += 1;
+        }
         // A select can keep two operands alive, where other instructions keep at most one.
-        let is_select = matches!(operator, Operator::Select | Operator::TypedSelect { .. });
-        computations += u64::from(computes(&operator)) + u64::from(is_select);
-        loops += u64::from(matches!(operator, Operator::Loop { .. }));
+        if matches!(operator, Operator::Select | Operator::TypedSelect { .. }) {
+            computations += 1;
+        }
+        if matches!(operator, Operator::Loop { .. }) {
+            loops += 1;
+        }
         // A call can push a thousand results, so the validator's own stack must be bounded as well.
-        at_most(operands.into(), rules::FRAME_MAX / 16, "operands on the stack of one function")?;
+        at_most(operands_max.into(), rules::FRAME_MAX / 16, "operands on the stack of one function")?;
     }
     operators.finish()?;
-    Ok((Frame { weight: rules::frame_weight(u64::from(variables + operands), computations), variables }, loops))
+
+    let weight = rules::frame_weight(u64::from(variables + operands_max), computations);
+    Ok((Frame { weight, variables }, loops))
 }
 
 /// Returns whether an instruction may compute a value, as opposed to naming, storing or dropping one.

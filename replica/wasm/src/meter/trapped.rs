@@ -12,13 +12,19 @@ use crate::rules::DEPTH_MAX;
 /// `realloc` and post-return functions may not call the host, so the place of the trap carries the reason. Guest
 /// modules lose their names, so they cannot imitate it.
 pub(crate) fn exceeded_limit(frame: &FrameInfo) -> Option<FailureCode> {
-    let code = if frame.func_index() == TOO_DEEP { FailureCode::StackOverflow } else { FailureCode::OutOfSteps };
-    (frame.module().name() == Some(MODULE)).then_some(code)
+    if frame.module().name() != Some(MODULE) {
+        return None;
+    }
+    if frame.func_index() == TOO_DEEP { Some(FailureCode::StackOverflow) } else { Some(FailureCode::OutOfSteps) }
 }
 
 /// Returns the index that a frame's function has in the user's file, if its module has the source map.
 pub(crate) fn index_in_mapped_module(frame: &FrameInfo) -> Option<u32> {
-    frame.func_index().checked_sub(FUNCTIONS.len() as u32).filter(|_| frame.module().name() == Some(MAPPED_MODULE))
+    if frame.module().name() != Some(MAPPED_MODULE) {
+        return None;
+    }
+    // The rewriting has moved the module's functions up by those that it imports from the counters.
+    frame.func_index().checked_sub(FUNCTIONS.len() as u32)
 }
 
 fn global(store: &mut Store<Host>, dump: &WasmCoreDump, index: u32) -> Option<Global> {
@@ -33,7 +39,9 @@ pub(crate) fn guest_globals(dump: &WasmCoreDump) -> &[Global] {
 
 /// Returns the position that a failed check has noted.
 pub(crate) fn noted_position(store: &mut Store<Host>, dump: &WasmCoreDump) -> Option<u32> {
-    (global(store, dump, STEPS)?.get(store).i64()? ^ POSITION_MARK).try_into().ok()
+    let steps = global(store, dump, STEPS)?.get(store).i64()?;
+    // A value without the mark gets it here, and is then too large for a position.
+    (steps ^ POSITION_MARK).try_into().ok()
 }
 
 /// Lets code run in a trapped instance. Its `memory.grow` hands out the existing pages from `spare_page` on.

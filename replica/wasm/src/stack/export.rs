@@ -19,17 +19,22 @@ const STACK_TEXT_BYTES_MAX: usize = 64 << 10;
 
 /// Returns the export's text. The trap can have left the interpreter in a state in which this fails.
 pub(super) fn call(store: &mut Store<Host>, dump: &WasmCoreDump, memory: Memory) -> Option<Vec<u8>> {
-    let function =
-        dump.instances().iter().find_map(|it| it.get_func(&mut *store, EXPORT)?.typed::<(), u32>(&*store).ok())?;
+    let function = dump
+        .instances()
+        .iter()
+        .find_map(|instance| instance.get_func(&mut *store, EXPORT)?.typed::<(), u32>(&*store).ok())?;
+
     store.data_mut().allow_only_growth(STACK_MEMORY_BYTES);
     let pages = STACK_MEMORY_BYTES / memory.page_size(&*store);
     let first_spare_page = memory.grow(&mut *store, pages).unwrap_or(0);
     store.data_mut().allow_only_growth(0);
     trapped::restart(store, dump, STACK_STEPS, first_spare_page)?;
 
+    // The function returns the address of two words, which are the start and the length of the text.
     let result = function.call(&mut *store, ()).ok()?;
     let data = memory.data(&*store);
     let word = |at: usize| Some(u32::from_le_bytes(*data.get(at..)?.first_chunk()?) as usize);
-    let (start, length) = (word(result as usize)?, word(result as usize + 4)?);
+    let start = word(result as usize)?;
+    let length = word(result as usize + 4)?;
     Some(data.get(start..)?.get(..length.min(STACK_TEXT_BYTES_MAX))?.to_vec())
 }

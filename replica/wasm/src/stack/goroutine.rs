@@ -41,7 +41,8 @@ pub(super) fn frames<'a>(
     layout: &GoLayout,
 ) -> Option<Vec<&'a str>> {
     let mut global = |index: usize| Some(trapped::guest_globals(dump).get(index)?.get(&mut *store));
-    let (pointer, running) = (u64::from(global(STACK_POINTER)?.i32()? as u32), global(GOROUTINE)?.i64()? as u64);
+    let pointer = u64::from(global(STACK_POINTER)?.i32()? as u32);
+    let running = global(GOROUTINE)?.i64()? as u64;
     let stopped_at = trapped::noted_position(store, dump);
     let stacks = Stacks { memory: memory.data(&*store), map, layout };
 
@@ -53,18 +54,21 @@ pub(super) fn frames<'a>(
     });
     let trapped = guesses.find_map(|place| stacks.unwind(running, pointer, place, 0)).or_else(|| {
         // Between two functions, the address at which the goroutine continues is just below its stack pointer.
-        stacks.unwind(running, pointer, stacks.place(stacks.word(pointer.checked_sub(8)?, 0)?)?, 1)
+        let address = stacks.word(pointer.checked_sub(8)?, 0)?;
+        stacks.unwind(running, pointer, stacks.place(address)?, 1)
     });
 
+    // The offset of `curg` is unknown, so every word of the thread that points to one of its goroutines is a candidate.
     let thread = stacks.word(running, THREAD)?;
     let is_goroutine = |address: &u64| stacks.word(*address, THREAD) == Some(thread);
     let served = (1..THREAD_WORDS).filter_map(|index| stacks.word(thread, 8 * index)).filter(is_goroutine);
     let waiting = served.chain([layout.main_goroutine.into()]).filter(|goroutine| *goroutine != running);
-    let waiting = waiting.filter_map(|goroutine| {
+    let waiting_stacks = waiting.filter_map(|goroutine| {
         let place = stacks.place(stacks.word(goroutine, SAVED_ADDRESS)?)?;
-        stacks.unwind(goroutine, stacks.word(goroutine, SAVED_STACK_POINTER)?, place, 1)
+        let saved_pointer = stacks.word(goroutine, SAVED_STACK_POINTER)?;
+        stacks.unwind(goroutine, saved_pointer, place, 1)
     });
-    trapped.into_iter().chain(waiting).find(|frames| !frames.is_empty())
+    trapped.into_iter().chain(waiting_stacks).find(|frames| !frames.is_empty())
 }
 
 struct Stacks<'a, 'b> {
@@ -79,9 +83,13 @@ impl<'a> Stacks<'a, '_> {
         Some(u64::from_le_bytes(*self.memory.get(address..)?.first_chunk()?))
     }
 
+    /// Splits an address of code, whose lower 16 bits are the position. Returns `None` if it names no function.
     fn place(&self, address: u64) -> Option<Place> {
         let function = (address >> 16).checked_sub(FIRST_FUNCTION)?;
-        (function < self.layout.frames.len() as u64).then_some((function as u32, address as u16 as u32))
+        if function >= self.layout.frames.len() as u64 {
+            return None;
+        }
+        Some((function as u32, u32::from(address as u16)))
     }
 
     /// Returns the frames, unless the return addresses end too early. `back` is 1 if the first place is a return
@@ -91,15 +99,24 @@ impl<'a> Stacks<'a, '_> {
         for _ in 0..EXAMINED_FRAMES_MAX {
             let (function, position) = place;
             frames.extend(self.map.frames_at(function, position.saturating_sub(back)));
-            let (set_up_at, bytes) = *self.layout.frames.get(function as usize)?;
-            pointer = pointer.checked_add(if position >= set_up_at { bytes.into() } else { 0 })?;
-            if self.word(goroutine, STACK_END)?.checked_sub(pointer)? <= STACK_END_BYTES_MAX {
+
+            let (set_up_at, frame_bytes) = *self.layout.frames.get(function as usize)?;
+            if position >= set_up_at {
+                pointer = pointer.checked_add(frame_bytes.into())?;
+            }
+            let bytes_to_end = self.word(goroutine, STACK_END)?.checked_sub(pointer)?;
+            if bytes_to_end <= STACK_END_BYTES_MAX {
                 return Some(frames);
             }
-            (place, back) = (self.place(self.word(pointer, 0)?)?, 1);
+
+            let return_address = self.word(pointer, 0)?;
+            place = self.place(return_address)?;
+            back = 1;
             pointer += 8;
         }
-        frames.extend((!frames.is_empty()).then_some(OMITTED));
+        if !frames.is_empty() {
+            frames.push(OMITTED);
+        }
         Some(frames)
     }
 }

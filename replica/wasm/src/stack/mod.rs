@@ -52,7 +52,8 @@ pub(crate) fn find(store: &mut Store<Host>, sources: &Sources, error: &wasmtime:
     let memory: Option<Memory> = dump.memories().iter().copied().max_by_key(|memory| memory.size(&*store));
     if sources.has_export {
         let text = memory.and_then(|memory| export::call(store, dump, memory)).unwrap_or_default();
-        return shorten(&text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).collect::<Vec<_>>());
+        let lines: Vec<_> = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).collect();
+        return shorten(&lines);
     }
     let map = SourceMap::decode(&sources.source_map);
     let mut frames: Vec<&str> = match &map {
@@ -63,7 +64,8 @@ pub(crate) fn find(store: &mut Store<Host>, sources: &Sources, error: &wasmtime:
         Some(map) => dump.frames().iter().filter_map(|frame| mapped_frames(map, frame)).flatten().collect(),
         None => dump.frames().iter().filter_map(FrameInfo::func_name).collect(),
     };
-    if dump.frames().len() == EXAMINED_FRAMES_MAX && !frames.is_empty() {
+    let may_be_cut = dump.frames().len() == EXAMINED_FRAMES_MAX;
+    if may_be_cut && !frames.is_empty() {
         frames.push(OMITTED);
     }
     shorten(&frames)
@@ -82,13 +84,15 @@ fn mapped_function(map: &SourceMap, frame: &FrameInfo) -> Option<u32> {
 fn shorten(frames: &[impl AsRef<[u8]>]) -> Vec<String> {
     // Comparing whole frames could take long. The extra byte makes the entry show that it was cut.
     let frames: Vec<&[u8]> =
-        frames.iter().map(AsRef::as_ref).map(|it| &it[..it.len().min(ENTRY_BYTES_MAX + 1)]).collect();
-    let (mut entries, mut rest) = (Vec::new(), &frames[..]);
+        frames.iter().map(AsRef::as_ref).map(|frame| &frame[..frame.len().min(ENTRY_BYTES_MAX + 1)]).collect();
+
+    let mut entries = Vec::new();
+    let mut rest = &frames[..];
     while let [first, others @ ..] = rest {
-        let rounds = |length| rest.chunks_exact(length).take_while(|round| **round == rest[..length]).count();
-        match (1..=CYCLE_FRAMES_MAX).map(|length| (length, rounds(length))).find(|it| it.1 >= CYCLE_ROUNDS_MIN) {
+        match leading_cycle(rest) {
             Some((length, rounds)) => {
-                entries.extend(rest[..length].iter().copied().chain([RECURSION.as_bytes()]));
+                entries.extend_from_slice(&rest[..length]);
+                entries.push(RECURSION.as_bytes());
                 rest = &rest[length * rounds..];
             }
             None => {
@@ -97,12 +101,25 @@ fn shorten(frames: &[impl AsRef<[u8]>]) -> Vec<String> {
             }
         }
     }
+
+    // A stack that is still too long keeps both of its ends.
     if entries.len() > STACK_ENTRIES_MAX {
         let gap = STACK_ENTRIES_MAX - OUTER_ENTRIES - 1;
         entries[gap] = OMITTED.as_bytes();
         entries.drain(gap + 1..entries.len() - OUTER_ENTRIES);
     }
     entries.into_iter().map(|bytes| Escaped { bytes, limit: ENTRY_BYTES_MAX }.to_string()).collect()
+}
+
+/// Returns the length and the rounds of the shortest cycle that repeats often enough at the start of `frames`.
+fn leading_cycle(frames: &[&[u8]]) -> Option<(usize, usize)> {
+    for length in 1..=CYCLE_FRAMES_MAX {
+        let rounds = frames.chunks_exact(length).take_while(|round| **round == frames[..length]).count();
+        if rounds >= CYCLE_ROUNDS_MIN {
+            return Some((length, rounds));
+        }
+    }
+    None
 }
 
 #[cfg(test)]
