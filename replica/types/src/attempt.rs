@@ -110,46 +110,54 @@ impl Report {
             Conclusion::Result(response) | Conclusion::Refusal(response) => (Ok(response.clone()), None),
             Conclusion::GiveUp(reason, response) => (Err(reason.clone()), response.clone()),
         };
-        let is_uncertain = !matches!(conclusion, Conclusion::Result(_)) && (is_uncertain || effect.may_have_acted());
+        // A result speaks for all attempts, so it leaves no doubt.
+        let is_definite = matches!(conclusion, Conclusion::Result(_));
+        let is_uncertain = !is_definite && (is_uncertain || effect.may_have_acted());
         let details = Some(Details::new(attempts, is_uncertain, last_response));
         Some(Answer { destination: self.destination.clone(), key: self.key, result, details })
     }
 
     /// Returns an upper bound for the size of the encoding.
     pub fn bytes(&self) -> usize {
-        160 + match &self.event {
+        let variable_bytes = match &self.event {
             Event::Begin { .. } => 0,
             Event::End(_, Conclusion::Retry(cause)) => cause.len(),
             Event::End(_, Conclusion::Result(response) | Conclusion::Refusal(response)) => response.bytes(),
             Event::End(_, Conclusion::GiveUp(reason, last)) => {
                 reason.len() + last.as_ref().map_or(0, HttpResponse::bytes)
             }
-        }
+        };
+        160 + variable_bytes
     }
 
     pub(crate) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        self.attempt.write(self.key.write(out.bytes(self.destination.as_bytes())));
+        out.bytes(self.destination.as_bytes());
+        self.key.write(out);
+        self.attempt.write(out);
         let (effect, conclusion) = match &self.event {
             Event::Begin { within_ms, key_form } => return out.u8(0).u32(*within_ms).u32(*key_form),
             Event::End(effect, conclusion) => (effect, conclusion),
         };
-        match (effect.write(out.u8(1)), conclusion) {
-            (out, Conclusion::Retry(cause)) => out.u8(0).bytes(cause.as_bytes()),
-            (out, Conclusion::Result(response)) => response.write(out.u8(1)),
-            (out, Conclusion::Refusal(response)) => response.write(out.u8(2)),
-            (out, Conclusion::GiveUp(reason, last)) => {
+        effect.write(out.u8(1));
+        match conclusion {
+            Conclusion::Retry(cause) => out.u8(0).bytes(cause.as_bytes()),
+            Conclusion::Result(response) => response.write(out.u8(1)),
+            Conclusion::Refusal(response) => response.write(out.u8(2)),
+            Conclusion::GiveUp(reason, last) => {
                 out.u8(3).bytes(reason.as_bytes()).option(last.as_ref(), |last, out| last.write(out))
             }
         }
     }
 
     pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (destination, key, attempt) = (read_name(reader)?, DeliveryKey::read(reader)?, AttemptId::read(reader)?);
-        let event = match reader.flag("event of an attempt")? {
-            false => {
-                Event::Begin { within_ms: reader.u32("duration of an attempt")?, key_form: reader.u32("key form")? }
-            }
-            true => Event::End(Effect::read(reader)?, Conclusion::read(reader)?),
+        let destination = read_name(reader)?;
+        let key = DeliveryKey::read(reader)?;
+        let attempt = AttemptId::read(reader)?;
+        let is_end = reader.flag("event of an attempt")?;
+        let event = if is_end {
+            Event::End(Effect::read(reader)?, Conclusion::read(reader)?)
+        } else {
+            Event::Begin { within_ms: reader.u32("duration of an attempt")?, key_form: reader.u32("key form")? }
         };
         Ok(Report { destination, key, attempt, event })
     }
@@ -238,7 +246,7 @@ impl Reply {
             1 => Ok(Reply::Again),
             2 => Ok(Reply::Granted {
                 count: reader.u32("count")?,
-                uncertain_for_ms: reader.option(|it| it.u64("age"))?,
+                uncertain_for_ms: reader.option(|reader| reader.u64("age"))?,
                 is_key_changed: reader.flag("change of key")?,
             }),
             3 => Ok(Reply::Pending { number: reader.u32("attempt")?, is_busy: reader.flag("wait")? }),
@@ -279,8 +287,12 @@ impl History {
             attempts: reader.u32("attempts")?,
             is_running: reader.flag("running attempt")?,
             is_uncertain: reader.flag("uncertainty")?,
-            last_error: reader.option(|it| Ok((it.log_time("time")?, it.text(CAUSE_BYTES_MAX, "cause")?)))?,
-            deadline: reader.option(|it| it.log_time("deadline"))?,
+            last_error: reader.option(|reader| {
+                let time = reader.log_time("time")?;
+                let cause = reader.text(CAUSE_BYTES_MAX, "cause")?;
+                Ok((time, cause))
+            })?,
+            deadline: reader.option(|reader| reader.log_time("deadline"))?,
             is_cancelled: reader.flag("cancellation")?,
         })
     }

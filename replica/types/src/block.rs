@@ -2,6 +2,13 @@
 //!
 //! The hash of a block is the BLAKE3 digest of its encoded header. The header contains the digest of the body and the
 //! hash of the parent, so a block's hash identifies the whole log up to that block.
+//!
+//! ```text
+//! height 1                    height 2
+//! header 1: parent = zero     header 2: parent = digest(header 1)
+//!           body = digest(b1)           body = digest(b2)
+//! b1: count 0                 b2: count 2, (length, command), (length, command)
+//! ```
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -194,6 +201,7 @@ impl Block {
             return Err(DecodeError::OutOfRange { what: "block body digest" });
         }
         let commands = decode_body(&*body)?;
+        // In the Byzantine model, a change comes with one frame, which holds the admin's signed request for it.
         if header.change.is_some() && !matches!(commands[..], [] | [[FRAME_TAG, ..]]) {
             return Err(DecodeError::OutOfRange { what: "body of a block with a change" });
         }

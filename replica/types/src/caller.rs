@@ -91,7 +91,9 @@ impl Caller {
     /// result of [`split`] is a valid argument for every role.
     pub fn new(name: &str, role: CallerRole) -> Self {
         let bytes_max = if role == CallerRole::User { Self::USER_BYTES_MAX } else { Self::NAME_BYTES_MAX };
-        Caller { text: (1..=bytes_max).contains(&name.len()).then(|| name.into()), role }
+        let has_name = (1..=bytes_max).contains(&name.len());
+        let text = if has_name { Some(name.into()) } else { None };
+        Caller { text, role }
     }
 
     /// Returns a user, whose name is `ISSUER#SUBJECT`. `claims` is a JSON object. The result is `None` if the name would
@@ -99,7 +101,10 @@ impl Caller {
     pub fn user(issuer: &str, subject: &str, claims: &str) -> Option<Self> {
         let text = alloc::format!("{issuer}#{subject}{BEFORE_CLAIMS}{claims}");
         let is_valid = !issuer.contains('#') && !claims.contains(BEFORE_CLAIMS) && text.len() <= Self::USER_BYTES_MAX;
-        is_valid.then(|| Caller::new(&text, CallerRole::User))
+        if !is_valid {
+            return None;
+        }
+        Some(Caller::new(&text, CallerRole::User))
     }
 
     /// Returns the common name of the certificate, the signing key in hexadecimal, or a user's `ISSUER#SUBJECT`. It is
@@ -124,8 +129,13 @@ impl Caller {
     }
 
     fn name_and_claims(&self) -> (&str, &str) {
-        let parts = Some(self.text()).filter(|_| self.role == CallerRole::User);
-        parts.and_then(|text| text.rsplit_once(BEFORE_CLAIMS)).unwrap_or((self.text(), "{}"))
+        let text = self.text();
+        if self.role == CallerRole::User
+            && let Some(name_and_claims) = text.rsplit_once(BEFORE_CLAIMS)
+        {
+            return name_and_claims;
+        }
+        (text, "{}")
     }
 
     /// Returns the role.
@@ -167,8 +177,13 @@ pub type Parts<'a> = (&'a str, CallerRole, &'a [u8]);
 /// Splits what [`Caller::vouch`] has joined into the client, and the parts that [`split`] returns.
 pub fn split_vouched(request: &[u8]) -> Option<(u32, Parts<'_>)> {
     let (client, wrapped) = request.strip_prefix(VOUCHED)?.split_first_chunk()?;
-    let parts = split_fields(wrapped.strip_prefix(&[WITH_CALLER])?).filter(|(_, role, _)| role.is_visitor())?;
-    Some((u32::from_be_bytes(*client), parts))
+    let fields = wrapped.strip_prefix(&[WITH_CALLER])?;
+    let (name, role, request) = split_fields(fields)?;
+    // A gateway may vouch only for visitors.
+    if !role.is_visitor() {
+        return None;
+    }
+    Some((u32::from_be_bytes(*client), (name, role, request)))
 }
 
 /// Splits what [`Caller::wrap`] has joined into the name, the role and the command. Other input is an anonymous command.
@@ -179,13 +194,15 @@ pub fn split(command: &[u8]) -> Parts<'_> {
     command.strip_prefix(&[WITH_CALLER]).and_then(split_fields).unwrap_or(("", CallerRole::Anonymous, command))
 }
 
+/// Reads the role and the name that follow [`WITH_CALLER`]. No command can claim the role of the system.
 fn split_fields(fields: &[u8]) -> Option<Parts<'_>> {
     let mut reader = Reader::new(fields);
     let number = reader.u8("role").ok()?;
     let mut roles = CallerRole::OF_CLIENTS.into_iter().chain([CallerRole::User, CallerRole::Guest]);
     let role = roles.find(|role| *role as u8 == number)?;
     let name = str::from_utf8(reader.bytes("name").ok()?).ok()?;
-    Some((name, role, &fields[fields.len() - reader.remaining()..]))
+    let rest = &fields[fields.len() - reader.remaining()..];
+    Some((name, role, rest))
 }
 
 /// Returns an encoded command without its caller and its source.

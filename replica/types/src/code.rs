@@ -59,7 +59,8 @@ impl FromStr for CodeId {
             return Err(ParseCodeIdError);
         }
         for (index, digit) in text.chars().enumerate() {
-            id[index / 2] = id[index / 2] << 4 | digit.to_digit(16).ok_or(ParseCodeIdError)? as u8;
+            let nibble = digit.to_digit(16).ok_or(ParseCodeIdError)? as u8;
+            id[index / 2] = id[index / 2] << 4 | nibble;
         }
         Ok(CodeId(id))
     }
@@ -87,7 +88,9 @@ impl CodeUpload {
     /// # Errors
     /// The input is truncated, or the size is out of range.
     pub fn read<B: ByteString>(reader: &mut Reader<B>) -> Result<Self, DecodeError> {
-        let (id, digest, size) = (CodeId::read(reader)?, reader.digest("code digest")?, reader.u32("code size")?);
+        let id = CodeId::read(reader)?;
+        let digest = reader.digest("code digest")?;
+        let size = reader.u32("code size")?;
         match size as usize {
             1..=PACKED_CODE_BYTES_MAX => Ok(CodeUpload { id, digest, size }),
             _ => Err(DecodeError::OutOfRange { what: "code size" }),
@@ -135,7 +138,10 @@ impl CodeLimits {
             tag => return Err(DecodeError::UnknownTag { what: "metering rules", tag }),
         }
         let limits = CodeLimits { steps: reader.u64("step limit")?, memory_bytes: reader.u64("memory limit")? };
-        limits.is_valid().then_some(limits).ok_or(DecodeError::OutOfRange { what: "code limit" })
+        if !limits.is_valid() {
+            return Err(DecodeError::OutOfRange { what: "code limit" });
+        }
+        Ok(limits)
     }
 }
 
@@ -160,26 +166,30 @@ impl CodeLimits {
     /// replicas execute that call, and execute it again after a restart, so it would stop the service.
     pub fn shortage(&self, replica_bytes: u64) -> Option<String> {
         let needed = Self::replica_bytes(self.memory_bytes);
-        (replica_bytes < needed).then(|| {
-            format!(
-                "a replica has {} MiB of memory, but needs {} MiB for code that may use {} MiB, or one request could get \
-                 every replica killed; raise its memory limit, or lower the code's",
-                replica_bytes >> 20,
-                needed.div_ceil(1 << 20),
-                self.memory_bytes.div_ceil(1 << 20),
-            )
-        })
+        if replica_bytes >= needed {
+            return None;
+        }
+        Some(format!(
+            "a replica has {} MiB of memory, but needs {} MiB for code that may use {} MiB, or one request could get \
+             every replica killed; raise its memory limit, or lower the code's",
+            replica_bytes >> 20,
+            needed.div_ceil(1 << 20),
+            self.memory_bytes.div_ceil(1 << 20),
+        ))
     }
 
     /// Returns the [shortage](Self::shortage), unless the `active` limits are as risky. A service that already runs the
     /// risk must still be able to deploy a fix.
     pub fn new_shortage(&self, active: Option<CodeLimits>, replica_bytes: u64) -> Option<String> {
-        self.shortage(replica_bytes).filter(|_| active.is_none_or(|active| self.memory_bytes > active.memory_bytes))
+        let shortage = self.shortage(replica_bytes)?;
+        let is_riskier = active.is_none_or(|active| self.memory_bytes > active.memory_bytes);
+        if is_riskier { Some(shortage) } else { None }
     }
 
     /// Returns whether code could fail to start within these limits, because one is below the default or the `active` one.
     pub fn are_tight(&self, active: CodeLimits) -> bool {
-        [active, CodeLimits::default()].iter().any(|it| self.steps < it.steps || self.memory_bytes < it.memory_bytes)
+        let is_below = |other: CodeLimits| self.steps < other.steps || self.memory_bytes < other.memory_bytes;
+        is_below(active) || is_below(CodeLimits::default())
     }
 }
 
@@ -215,7 +225,11 @@ impl Deployment {
             out.option(upload.as_ref(), |upload, out| upload.write(out));
         }
         out.option(staged.as_ref(), |staged, out| staged.upload.write(out).u32(staged.received));
-        out.option(failed.as_ref(), |failed, out| failed.failure.write(failed.limits.write(out.raw(&failed.id.0))))
+        out.option(failed.as_ref(), |failed, out| {
+            out.raw(&failed.id.0);
+            failed.limits.write(out);
+            failed.failure.write(out)
+        })
     }
 
     /// Reads the canonical encoding.
@@ -225,11 +239,14 @@ impl Deployment {
     pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         let read_staged = |reader: &mut Reader| {
             let staged = StagedCode { upload: CodeUpload::read(reader)?, received: reader.u32("received code")? };
-            let fits = staged.received <= staged.upload.size;
-            fits.then_some(staged).ok_or(DecodeError::OutOfRange { what: "received code" })
+            if staged.received > staged.upload.size {
+                return Err(DecodeError::OutOfRange { what: "received code" });
+            }
+            Ok(staged)
         };
         let read_failed = |reader: &mut Reader| {
-            let (id, limits) = (CodeId::read(reader)?, CodeLimits::read(reader)?);
+            let id = CodeId::read(reader)?;
+            let limits = CodeLimits::read(reader)?;
             Ok(FailedMigration { id, limits, failure: Failure::read(reader)? })
         };
         Ok(Deployment {

@@ -3,6 +3,13 @@
 //!
 //! Each value has exactly one encoding, so its digest is the same on every replica. A [`Reader`] does not panic on
 //! malformed input and never allocates based on a length that the input claims.
+//!
+//! ```text
+//! u16 258          02 01
+//! bytes "hi"       02 00 00 00 68 69
+//! option u8 7      01 07                 (none is 00)
+//! list of u8 7, 8  02 00 00 00 07 08
+//! ```
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -117,7 +124,9 @@ impl Writer {
 
     /// Appends the output of `write` with a length prefix. This equals [`Writer::bytes`] without a temporary buffer.
     pub fn nested(&mut self, write: impl FnOnce(&mut Self)) -> &mut Self {
-        let start = self.u32(0).0.len();
+        // The length is not known yet, so a placeholder takes its four bytes.
+        self.u32(0);
+        let start = self.0.len();
         write(self);
         let length = u32::try_from(self.0.len() - start).expect("byte strings are bounded far below 4 GiB");
         self.0[start - 4..start].copy_from_slice(&length.to_le_bytes());
@@ -135,7 +144,10 @@ impl Writer {
     /// Appends a count and then the items.
     pub fn list<T>(&mut self, items: &[T], write: impl for<'a> Fn(&T, &'a mut Self) -> &'a mut Self) -> &mut Self {
         self.u32(u32::try_from(items.len()).expect("lists are bounded far below 4 billion items"));
-        items.iter().fold(self, |out, item| write(item, out))
+        for item in items {
+            write(item, self);
+        }
+        self
     }
 
     /// Appends a height.
@@ -184,7 +196,8 @@ impl<B: ByteString> Reader<B> {
     pub fn decode<T>(bytes: B, read: impl FnOnce(&mut Self) -> Result<T, DecodeError>) -> Result<T, DecodeError> {
         let mut reader = Reader(bytes);
         let value = read(&mut reader)?;
-        reader.finish("the last field").map(|()| value)
+        reader.finish("the last field")?;
+        Ok(value)
     }
 
     /// Returns the number of unread bytes.
@@ -236,14 +249,17 @@ impl<B: ByteString> Reader<B> {
     /// Reads a byte string of at most `max` bytes, which must be UTF-8.
     pub fn text(&mut self, max: usize, what: &'static str) -> Result<String, DecodeError> {
         let bytes = self.bytes(what)?;
-        let text = str::from_utf8(&bytes).ok().filter(|text| text.len() <= max);
-        text.map(String::from).ok_or(DecodeError::OutOfRange { what })
+        match str::from_utf8(&bytes) {
+            Ok(text) if text.len() <= max => Ok(String::from(text)),
+            _ => Err(DecodeError::OutOfRange { what }),
+        }
     }
 
     /// Reads a byte that must be 0 or 1.
     pub fn flag(&mut self, what: &'static str) -> Result<bool, DecodeError> {
         match self.u8(what)? {
-            tag @ (0 | 1) => Ok(tag == 1),
+            0 => Ok(false),
+            1 => Ok(true),
             tag => Err(DecodeError::UnknownTag { what, tag }),
         }
     }
@@ -253,7 +269,8 @@ impl<B: ByteString> Reader<B> {
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Option<T>, DecodeError> {
-        self.flag("option")?.then(|| read(self)).transpose()
+        let is_present = self.flag("option")?;
+        if is_present { read(self).map(Some) } else { Ok(None) }
     }
 
     /// Reads what [`Writer::list`] wrote, if it has at most `max` items.
@@ -263,10 +280,11 @@ impl<B: ByteString> Reader<B> {
         what: &'static str,
         mut read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
-        match self.u32(what)? as usize {
-            count if count <= max => (0..count).map(|_| read(self)).collect(),
-            _ => Err(DecodeError::OutOfRange { what }),
+        let count = self.u32(what)? as usize;
+        if count > max {
+            return Err(DecodeError::OutOfRange { what });
         }
+        (0..count).map(|_| read(self)).collect()
     }
 
     /// Reads a format version and checks that it is between 1 and [`FORMAT_VERSION`]. Accepting any other version would

@@ -78,8 +78,9 @@ impl Compiled {
 
     /// Decodes a request, if it is of this type.
     pub fn decode(request: &[u8]) -> Option<Self> {
-        let revision = request.strip_prefix(&[CONTROL, COMPILED])?;
-        Reader::decode(Bytes::copy_from_slice(revision), |it| it.u64("revision")).ok().map(|revision| Self { revision })
+        let fields = request.strip_prefix(&[CONTROL, COMPILED])?;
+        let revision = Reader::decode(Bytes::copy_from_slice(fields), |reader| reader.u64("revision")).ok()?;
+        Some(Self { revision })
     }
 }
 
@@ -153,22 +154,25 @@ impl Control {
 
     /// Returns the canonical encoding.
     pub fn encode(&self) -> Bytes {
-        Writer::encode(|out| match (out.u8(CONTROL), self) {
-            (out, Control::Answer(answers)) => out.u8(1).list(answers, Answer::write),
-            (out, Control::Declare(declaration)) => declaration.write(out.u8(DECLARE)),
-            (out, Control::Pause(is_paused)) => out.u8(3).u8((*is_paused).into()),
-            (out, Control::Cancel(destination, id)) => out.u8(4).bytes(destination.as_bytes()).u64(*id),
-            (out, Control::Discard(destination, id)) => out.u8(5).bytes(destination.as_bytes()).u64(*id),
-            (out, Control::ForgetSender(stream)) => out.u8(6).raw(stream.as_bytes()),
-            (out, Control::CancelBackfill(name)) => out.u8(7).bytes(name.as_bytes()),
-            (out, Control::AssignSender(stream, caller)) => out.u8(8).raw(stream.as_bytes()).raw(caller.as_bytes()),
-            (out, Control::SetSalt(salt)) => out.u8(9).raw(salt),
-            (out, Control::Repair(nonce, repair)) => repair.write(out.u8(REPAIR).raw(nonce)),
-            (out, Control::Report(reports)) => out.u8(REPORT).list(reports, Report::write),
-            (out, Control::TrustGateway(key, is_trusted)) => out.u8(TRUST_GATEWAY).raw(key).u8((*is_trusted).into()),
-            (out, Control::SetRetention(periods)) => periods.write(out.u8(SET_RETENTION)),
-            (out, Control::SetCouncil(council)) => council.write(out.u8(SET_COUNCIL)),
-            (out, Control::Pass(proposal, approvals)) => proposal.write(out.u8(PASS)).list(approvals, Approval::write),
+        Writer::encode(|out| {
+            out.u8(CONTROL);
+            match self {
+                Control::Answer(answers) => out.u8(1).list(answers, Answer::write),
+                Control::Declare(declaration) => declaration.write(out.u8(DECLARE)),
+                Control::Pause(is_paused) => out.u8(3).u8((*is_paused).into()),
+                Control::Cancel(destination, id) => out.u8(4).bytes(destination.as_bytes()).u64(*id),
+                Control::Discard(destination, id) => out.u8(5).bytes(destination.as_bytes()).u64(*id),
+                Control::ForgetSender(stream) => out.u8(6).raw(stream.as_bytes()),
+                Control::CancelBackfill(name) => out.u8(7).bytes(name.as_bytes()),
+                Control::AssignSender(stream, caller) => out.u8(8).raw(stream.as_bytes()).raw(caller.as_bytes()),
+                Control::SetSalt(salt) => out.u8(9).raw(salt),
+                Control::Repair(nonce, repair) => repair.write(out.u8(REPAIR).raw(nonce)),
+                Control::Report(reports) => out.u8(REPORT).list(reports, Report::write),
+                Control::TrustGateway(key, is_trusted) => out.u8(TRUST_GATEWAY).raw(key).u8((*is_trusted).into()),
+                Control::SetRetention(periods) => periods.write(out.u8(SET_RETENTION)),
+                Control::SetCouncil(council) => council.write(out.u8(SET_COUNCIL)),
+                Control::Pass(proposal, approvals) => proposal.write(out.u8(PASS)).list(approvals, Approval::write),
+            }
         })
     }
 
@@ -243,17 +247,20 @@ impl Inquiry {
 
     /// Returns the canonical encoding.
     pub fn encode(&self) -> Bytes {
-        Writer::encode(|out| match (out.u8(INQUIRY), self) {
-            (out, Inquiry::Description) => out.u8(1),
-            (out, Inquiry::Status) => out.u8(2),
-            (out, Inquiry::Gateways) => out.u8(GATEWAYS),
-            (out, Inquiry::Sequence) => out.u8(SEQUENCE),
-            (out, Inquiry::Council(number)) => out.u8(COUNCIL).u64(*number),
-            (out, Inquiry::Fetch(cursors)) => out.u8(3).list(cursors, Cursor::write),
-            (out, Inquiry::List(cursor)) => cursor.write(out.u8(4)),
-            (out, Inquiry::Inspect(inspection)) => inspection.write(out.u8(INSPECT)),
-            (out, Inquiry::History(destination, ids)) => {
-                out.u8(HISTORY).bytes(destination.as_bytes()).list(ids, |id, out| out.u64(*id))
+        Writer::encode(|out| {
+            out.u8(INQUIRY);
+            match self {
+                Inquiry::Description => out.u8(1),
+                Inquiry::Status => out.u8(2),
+                Inquiry::Gateways => out.u8(GATEWAYS),
+                Inquiry::Sequence => out.u8(SEQUENCE),
+                Inquiry::Council(number) => out.u8(COUNCIL).u64(*number),
+                Inquiry::Fetch(cursors) => out.u8(3).list(cursors, Cursor::write),
+                Inquiry::List(cursor) => cursor.write(out.u8(4)),
+                Inquiry::Inspect(inspection) => inspection.write(out.u8(INSPECT)),
+                Inquiry::History(destination, ids) => {
+                    out.u8(HISTORY).bytes(destination.as_bytes()).list(ids, |id, out| out.u64(*id))
+                }
             }
         })
     }
@@ -271,16 +278,19 @@ impl Inquiry {
             INSPECT => Inspection::read(reader).map(Inquiry::Inspect),
             HISTORY => Ok(Inquiry::History(
                 read_name(reader)?,
-                reader.list(BATCH_MAX, "the number of messages", |it| it.u64("message id"))?,
+                reader.list(BATCH_MAX, "the number of messages", |reader| reader.u64("message id"))?,
             )),
             tag => Err(DecodeError::UnknownTag { what: "inquiry", tag }),
         })
     }
 }
 
+/// Returns a copy of what follows the first byte of a request, which must be `tag`.
 fn fields(tag: u8, request: &[u8]) -> Result<Bytes, DecodeError> {
-    let fields = request.strip_prefix(&[tag]).filter(|_| request.len() <= REQUEST_BYTES_MAX);
-    fields.map(Bytes::copy_from_slice).ok_or(DecodeError::OutOfRange { what: "control request" })
+    match request.strip_prefix(&[tag]) {
+        Some(fields) if request.len() <= REQUEST_BYTES_MAX => Ok(Bytes::copy_from_slice(fields)),
+        _ => Err(DecodeError::OutOfRange { what: "control request" }),
+    }
 }
 
 /// A position in the messages to a destination.
@@ -331,7 +341,10 @@ impl Page {
     /// Appends the canonical encoding.
     pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         out.u64(self.revision).u64(self.generation).u8(self.is_paused.into()).u8(self.is_full.into());
-        out.list(&self.messages, |(message, state), out| state.write(message.write(out)))
+        out.list(&self.messages, |(message, state), out| {
+            message.write(out);
+            state.write(out)
+        })
     }
 
     /// Reads the canonical encoding.
@@ -341,7 +354,11 @@ impl Page {
             generation: reader.u64("generation")?,
             is_paused: reader.flag("pause")?,
             is_full: reader.flag("end of the page")?,
-            messages: reader.list(BATCH_MAX, "messages", |it| Ok((Message::read(it)?, MessageState::read(it)?)))?,
+            messages: reader.list(BATCH_MAX, "messages", |reader| {
+                let message = Message::read(reader)?;
+                let state = MessageState::read(reader)?;
+                Ok((message, state))
+            })?,
         })
     }
 }

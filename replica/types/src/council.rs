@@ -75,7 +75,11 @@ impl Council {
     /// # Errors
     /// Returns the rule that the arguments break.
     pub fn new(members: Vec<Member>, threshold: u8) -> Result<Self, &'static str> {
-        let pairs = || members.iter().enumerate().flat_map(|(at, one)| members[..at].iter().map(move |it| (one, it)));
+        // Pairs each member with every earlier one.
+        let pairs = || {
+            let numbered = members.iter().enumerate();
+            numbered.flat_map(|(index, member)| members[..index].iter().map(move |earlier| (member, earlier)))
+        };
         if !(1..=COUNCIL_MEMBERS_MAX).contains(&members.len()) {
             Err("a council has 1 to 16 members")
         } else if !(1..=members.len()).contains(&threshold.into()) {
@@ -260,7 +264,11 @@ impl Resolution {
 
     /// Appends the canonical encoding.
     pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        self.proposal.write(out).list(&self.approvals, |(name, it), out| it.write(out.bytes(name.as_bytes())));
+        self.proposal.write(out);
+        out.list(&self.approvals, |(name, approval), out| {
+            out.bytes(name.as_bytes());
+            approval.write(out)
+        });
         out.height(self.height).u64(self.time.as_millis()).u32(self.done)
     }
 
@@ -268,8 +276,11 @@ impl Resolution {
     pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Resolution {
             proposal: Proposal::read(reader)?,
-            approvals: reader
-                .list(COUNCIL_MEMBERS_MAX, "the number of approvals", |it| Ok((read_name(it)?, Approval::read(it)?)))?,
+            approvals: reader.list(COUNCIL_MEMBERS_MAX, "the number of approvals", |reader| {
+                let name = read_name(reader)?;
+                let approval = Approval::read(reader)?;
+                Ok((name, approval))
+            })?,
             height: reader.height("height")?,
             time: reader.log_time("time")?,
             done: reader.u32("executed requests")?,
@@ -333,8 +344,8 @@ pub struct CouncilStatus {
 impl CouncilStatus {
     /// Appends the canonical encoding.
     pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        out.option(self.council.as_ref(), |it, out| it.write(out)).u64(self.passed);
-        out.option(self.resolution.as_ref(), |it, out| it.write(out))
+        out.option(self.council.as_ref(), |council, out| council.write(out)).u64(self.passed);
+        out.option(self.resolution.as_ref(), |resolution, out| resolution.write(out))
     }
 
     /// Reads the canonical encoding.

@@ -63,9 +63,11 @@ impl<B: ByteString> ImportStep<B> {
 
     pub(crate) fn read(reader: &mut Reader<B>) -> Result<Self, DecodeError> {
         let bounded = |reader: &mut Reader<B>, bytes_max: usize, what| {
-            Some(reader.bytes(what)?).filter(|bytes| bytes.len() <= bytes_max).ok_or(DecodeError::OutOfRange { what })
+            let bytes = reader.bytes(what)?;
+            if bytes.len() <= bytes_max { Ok(bytes) } else { Err(DecodeError::OutOfRange { what }) }
         };
-        let (tag, source) = (reader.u8("import step")?, reader.digest("import source")?);
+        let tag = reader.u8("import step")?;
+        let source = reader.digest("import source")?;
         Ok(match tag {
             1 => ImportStep::Begin {
                 source,
@@ -236,7 +238,8 @@ impl ImportReply {
                 tag => return Err(DecodeError::UnknownTag { what: "import reply", tag }),
             }),
         };
-        reader.finish("import reply").map(|()| reply)
+        reader.finish("import reply")?;
+        Ok(reply)
     }
 
     /// Returns the reply in the outcome of a step, or `None` if the step was not executed. The step that finishes an

@@ -43,6 +43,7 @@ impl Range {
     /// Leaves out the names up to this one.
     #[must_use]
     pub fn after(self, name: &[u8]) -> Self {
+        // The least name above this one is the same name with a zero byte appended.
         Range { start: [name, &[0]].concat().into(), ..self }
     }
 
@@ -309,7 +310,8 @@ impl SearchPage {
     /// Returns the canonical encoding.
     pub fn encode(&self) -> Bytes {
         Writer::encode(|out| {
-            out.list(&self.entries, Entry::write).option(self.cursor.as_ref(), |it, out| out.bytes(it.as_bytes()))
+            out.list(&self.entries, Entry::write);
+            out.option(self.cursor.as_ref(), |cursor, out| out.bytes(cursor.as_bytes()))
         })
     }
 
@@ -389,17 +391,20 @@ pub enum Repair {
 impl Repair {
     pub(crate) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         match self {
-            Repair::Write(key, guard, value) => match (out.u8(1).bytes(key), guard) {
-                (out, Guard::Always) => out.u8(0),
-                (out, Guard::Absent) => out.u8(1),
-                (out, Guard::Value(digest)) => out.u8(2).raw(digest.as_bytes()),
+            Repair::Write(key, guard, value) => {
+                out.u8(1).bytes(key);
+                match guard {
+                    Guard::Always => out.u8(0),
+                    Guard::Absent => out.u8(1),
+                    Guard::Value(digest) => out.u8(2).raw(digest.as_bytes()),
+                };
+                out.option(value.as_ref(), |value, out| out.bytes(value))
             }
-            .option(value.as_ref(), |value, out| out.bytes(value)),
             Repair::CancelTimers(names, selection) => {
-                out.u8(2).list(names, |it, out| out.bytes(it)).u8(*selection as u8)
+                out.u8(2).list(names, |name, out| out.bytes(name)).u8(*selection as u8)
             }
-            Repair::RetryTimers(names) => out.u8(3).list(names, |it, out| out.bytes(it)),
-            Repair::CancelSchedules(names) => out.u8(CANCEL_SCHEDULES).list(names, |it, out| out.bytes(it)),
+            Repair::RetryTimers(names) => out.u8(3).list(names, |name, out| out.bytes(name)),
+            Repair::CancelSchedules(names) => out.u8(CANCEL_SCHEDULES).list(names, |name, out| out.bytes(name)),
             Repair::RetryMessages(destination, ids) => {
                 out.u8(4).bytes(destination.as_bytes()).list(ids, |id, out| out.u64(*id))
             }
@@ -407,7 +412,7 @@ impl Repair {
     }
 
     pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let names = |reader: &mut Reader| reader.list(BATCH_MAX, "the number of timers", |it| it.bytes("name"));
+        let names = |reader: &mut Reader| reader.list(BATCH_MAX, "the number of timers", |reader| reader.bytes("name"));
         match reader.u8("repair")? {
             1 => {
                 let key = reader.bytes("key")?;
@@ -417,13 +422,14 @@ impl Repair {
                     2 => Guard::Value(reader.digest("expected value")?),
                     tag => return Err(DecodeError::UnknownTag { what: "guard", tag }),
                 };
-                Ok(Repair::Write(key, guard, reader.option(|it| it.bytes("value"))?))
+                let value = reader.option(|reader| reader.bytes("value"))?;
+                Ok(Repair::Write(key, guard, value))
             }
             2 => Ok(Repair::CancelTimers(names(reader)?, Selection::read(reader)?)),
             3 => names(reader).map(Repair::RetryTimers),
             4 => {
                 let destination = read_name(reader)?;
-                let ids = reader.list(BATCH_MAX, "the number of messages", |it| it.u64("message id"))?;
+                let ids = reader.list(BATCH_MAX, "the number of messages", |reader| reader.u64("message id"))?;
                 Ok(Repair::RetryMessages(destination, ids))
             }
             CANCEL_SCHEDULES => names(reader).map(Repair::CancelSchedules),

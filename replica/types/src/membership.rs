@@ -151,6 +151,16 @@ pub enum ChangeError {
 ///
 /// There is at least one voter. Every slot assigned so far is in exactly one of the three groups, and no identity
 /// appears twice. Slots and identities are therefore never reused.
+///
+/// Replacing the voter `r2` takes three epochs:
+///
+/// ```text
+/// epoch  change      voters       standbys  removed
+/// e1                 r1 r2 r3
+/// e2     add         r1 r2 r3     r4
+/// e3     promote r4  r1 r2 r3 r4
+/// e4     remove r2   r1 r3 r4               r2
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Configuration {
     epoch: Epoch,
@@ -165,8 +175,7 @@ impl Configuration {
     /// Returns the configuration of the first epoch. `voters` must be non-empty and free of duplicates.
     pub(crate) fn first(fault_model: FaultModel, voters: &[ReplicaId]) -> Self {
         let voters = Arc::new((1..).map(Slot::new).zip(voters.iter().copied()).collect());
-        let (standbys, removed) = Default::default();
-        Configuration { epoch: Epoch::FIRST, fault_model, voters, standbys, removed }
+        Configuration { epoch: Epoch::FIRST, fault_model, voters, standbys: Arc::default(), removed: Arc::default() }
     }
 
     /// Returns the epoch, which increases by one with each change.
@@ -228,7 +237,10 @@ impl Configuration {
     /// Returns the size of a quorum.
     pub fn quorum(&self) -> usize {
         let quorum = self.fault_model.quorum(self.voters.len());
-        quorum - usize::from(crate::planted!("quorum-too-small") && quorum > 1)
+        if crate::planted!("quorum-too-small") && quorum > 1 {
+            return quorum - 1;
+        }
+        quorum
     }
 
     /// Returns the number of voters that may fail.
@@ -256,14 +268,18 @@ impl Configuration {
         for (value, slot) in values.iter_mut().zip(self.voters.keys().chain(miscounted)) {
             *value = reached(*slot).unwrap_or_default();
         }
-        values[..BYZANTINE_VOTERS_MAX.min(self.voters.len() + self.standbys.len())].sort_unstable_by(|a, b| b.cmp(a));
+        // In descending order, a quorum of voters has at least the value in the quorum's last place.
+        let members = BYZANTINE_VOTERS_MAX.min(self.voters.len() + self.standbys.len());
+        values[..members].sort_unstable_by(|left, right| right.cmp(left));
         values[self.quorum() - 1]
     }
 
     /// Returns the voter after `slot` in round-robin order.
     pub fn successor(&self, slot: Slot) -> Slot {
-        let after = self.voters.range(Slot::new(slot.get().saturating_add(1))..).next();
-        *after.or_else(|| self.voters.first_key_value()).expect("a configuration has a voter").0
+        let following = Slot::new(slot.get().saturating_add(1));
+        let next_voter = self.voters.range(following..).next();
+        let (successor, _) = next_voter.or_else(|| self.voters.first_key_value()).expect("a configuration has a voter");
+        *successor
     }
 
     /// Returns true if this configuration already reflects `change`. This makes it safe to retry a request for a
@@ -287,7 +303,10 @@ impl Configuration {
         let is_needed = self.fault_model == FaultModel::Byzantine
             && self.voters.len() == *self.fault_model.voter_range().start()
             && matches!(change, Change::Remove { slot } if self.voters.contains_key(slot));
-        self.standbys.keys().next_back().copied().filter(|_| is_needed)
+        if !is_needed {
+            return None;
+        }
+        self.standbys.keys().next_back().copied()
     }
 
     /// Returns the configuration after `change`.
@@ -319,16 +338,20 @@ impl Configuration {
                 Arc::make_mut(&mut next.voters).insert(slot, replica);
             }
             Change::Remove { slot } => {
+                let has_fewest_voters = self.voters.len() == *self.fault_model.voter_range().start();
                 if let Some(heir) = self.heir(change) {
-                    Arc::make_mut(&mut next.voters).extend(Arc::make_mut(&mut next.standbys).remove_entry(&heir));
-                } else if self.voters.len() == *self.fault_model.voter_range().start() && self.voter(slot).is_some() {
+                    if let Some(replica) = Arc::make_mut(&mut next.standbys).remove(&heir) {
+                        Arc::make_mut(&mut next.voters).insert(heir, replica);
+                    }
+                } else if has_fewest_voters && self.voter(slot).is_some() {
                     let is_last = self.voters.len() == 1;
                     return Err(if is_last { ChangeError::LastVoter { slot } } else { ChangeError::TooFewVoters });
                 }
-                let replica = Arc::make_mut(&mut next.voters)
-                    .remove(&slot)
-                    .or_else(|| Arc::make_mut(&mut next.standbys).remove(&slot));
-                Arc::make_mut(&mut next.removed).insert(slot, replica.ok_or_else(|| self.not_a_standby(slot))?);
+
+                let voter = Arc::make_mut(&mut next.voters).remove(&slot);
+                let member = voter.or_else(|| Arc::make_mut(&mut next.standbys).remove(&slot));
+                let replica = member.ok_or_else(|| self.not_a_standby(slot))?;
+                Arc::make_mut(&mut next.removed).insert(slot, replica);
             }
         }
         Ok(next)
@@ -372,7 +395,10 @@ impl Configuration {
         let epoch = reader.epoch("configuration epoch")?;
         let fault_model = FaultModel::from_tag(reader.u8("fault model")?)?;
         let count = reader.u32("slot count")?;
-        let (mut voters, mut standbys, mut removed) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+
+        let mut voters = BTreeMap::new();
+        let mut standbys = BTreeMap::new();
+        let mut removed = BTreeMap::new();
         let mut seen = BTreeSet::new();
         for slot in (1..=count).map(Slot::new) {
             let state = reader.u8("slot state")?;
@@ -388,6 +414,7 @@ impl Configuration {
             };
         }
         reader.finish("configuration")?;
+
         if !fault_model.voter_range().contains(&voters.len()) {
             return Err(DecodeError::OutOfRange { what: "number of voters" });
         }
@@ -397,8 +424,13 @@ impl Configuration {
         if epoch < Epoch::FIRST {
             return Err(DecodeError::OutOfRange { what: "configuration epoch" });
         }
-        let (voters, standbys, removed) = (voters.into(), standbys.into(), removed.into());
-        Ok(Configuration { epoch, fault_model, voters, standbys, removed })
+        Ok(Configuration {
+            epoch,
+            fault_model,
+            voters: voters.into(),
+            standbys: standbys.into(),
+            removed: removed.into(),
+        })
     }
 }
 

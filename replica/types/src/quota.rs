@@ -72,7 +72,10 @@ pub struct Quota {
 impl Quota {
     /// Returns the size above which the state cannot grow, if there is one.
     pub fn bytes(&self) -> Option<u64> {
-        self.explicit.map(NonZeroU64::get).or(self.capacity.map(|capacity| capacity.quota_bytes()))
+        match self.explicit {
+            Some(explicit) => Some(explicit.get()),
+            None => self.capacity.map(|capacity| capacity.quota_bytes()),
+        }
     }
 
     /// Returns the additional limit on the idempotency keys and on the cached replies.
@@ -84,13 +87,15 @@ impl Quota {
     /// releases could hold has no such limit.
     pub fn block_memory(&self, state_bytes: u64) -> Option<u64> {
         let memory = self.table_bytes().saturating_mul(MEMORY_PER_TABLE_BYTE);
-        (state_bytes > memory / 3).then_some(memory / 4)
+        let is_large_state = state_bytes > memory / 3;
+        if is_large_state { Some(memory / 4) } else { None }
     }
 
     /// Returns the part of the quota that a state leaves free, as far as the disks can hold it.
     pub fn spare_bytes(&self, state_bytes: u64) -> u64 {
-        let capacity = self.capacity.map_or(0, |it| it.state_bytes);
-        capacity.min(self.bytes().unwrap_or(0)).saturating_sub(state_bytes)
+        let capacity_bytes = self.capacity.map_or(0, |capacity| capacity.state_bytes);
+        let quota_bytes = self.bytes().unwrap_or(0);
+        capacity_bytes.min(quota_bytes).saturating_sub(state_bytes)
     }
 
     /// Returns whether a voter is low on disk space.

@@ -27,7 +27,8 @@ impl RetentionPeriods {
 
     /// Appends the canonical encoding.
     pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        out.u32(self.seconds().0).u32(self.seconds().1)
+        let (key_seconds, event_seconds) = self.seconds();
+        out.u32(key_seconds).u32(event_seconds)
     }
 
     /// Reads the canonical encoding.

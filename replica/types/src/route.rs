@@ -9,9 +9,14 @@ pub const NAME_BYTES_MAX: usize = 256;
 /// Returns the name in a request of the form `{"NAME": …}` or `"NAME"`, which the SDKs dispatch on. It reads no further
 /// than that name.
 pub fn of(request: &[u8]) -> Option<Cow<'_, str>> {
+    // Skip a byte order mark, an opening brace and the opening quote. Only the last is required.
     let text = request.strip_prefix("\u{feff}".as_bytes()).unwrap_or(request).trim_ascii_start();
-    let text = text.strip_prefix(b"{").unwrap_or(text).trim_ascii_start().strip_prefix(b"\"")?;
-    let (mut is_escaped, mut has_escapes) = (false, false);
+    let text = text.strip_prefix(b"{").unwrap_or(text).trim_ascii_start();
+    let text = text.strip_prefix(b"\"")?;
+
+    // The name ends at the first quote that no backslash escapes.
+    let mut is_escaped = false;
+    let mut has_escapes = false;
     let end = text.iter().take(NAME_BYTES_MAX + 1).position(|byte| {
         let is_end = *byte == b'"' && !is_escaped;
         is_escaped = *byte == b'\\' && !is_escaped;
@@ -24,7 +29,9 @@ pub fn of(request: &[u8]) -> Option<Cow<'_, str>> {
 
 /// Decodes the escapes that JSON encoders write for printable characters.
 fn unescape(name: &str) -> Option<String> {
-    let (mut units, mut rest) = (alloc::vec::Vec::new(), name);
+    // JSON escapes a character as its UTF-16 units, of which there can be two.
+    let mut units = alloc::vec::Vec::new();
+    let mut rest = name;
     while let Some((plain, escape)) = rest.split_once('\\') {
         units.extend(plain.encode_utf16());
         let (unit, length) = match escape.bytes().next()? {

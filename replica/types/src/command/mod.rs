@@ -292,7 +292,8 @@ pub fn preferred_level(command: &[u8]) -> Option<FeatureLevel> {
 #[inline]
 pub fn has_lane(command: &[u8]) -> bool {
     let [IDEMPOTENT, fields @ ..] = without_caller(command) else { return false };
-    read_key(&mut Reader::new(fields)).ok().and_then(DeliveryKey::parse).is_some_and(|key| key.lane.is_some())
+    let Ok(key) = read_key(&mut Reader::new(fields)) else { return false };
+    DeliveryKey::parse(key).is_some_and(|key| key.lane.is_some())
 }
 
 impl<B: ByteString> Command<B> {

@@ -172,7 +172,9 @@ impl KvReply {
                 let entries = read_list(&mut reader, "entry count", |reader| {
                     Ok(Entry { key: reader.bytes("key")?, found: read_versioned(reader)? })
                 })?;
-                KvReply::Scanned(Page { entries, next: Some(reader.bytes("next key")?).filter(|key| !key.is_empty()) })
+                let next_key = reader.bytes("next key")?;
+                let next = if next_key.is_empty() { None } else { Some(next_key) };
+                KvReply::Scanned(Page { entries, next })
             }
             10 => {
                 let held = read_bool(&mut reader, "compare result")?;

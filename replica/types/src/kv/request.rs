@@ -198,7 +198,9 @@ impl Scan {
             *last += 1;
         }
         let after = Bytes::from(after);
-        if self.end.is_empty() || (!after.is_empty() && after < self.end) {
+        // An empty end is no bound.
+        let is_narrower = self.end.is_empty() || (!after.is_empty() && after < self.end);
+        if is_narrower {
             self.end = after;
         }
         self.start = self.start.max(prefix);
@@ -400,7 +402,8 @@ impl<B: ByteString> KvRequest<B> {
                 value: reader.bytes("value")?,
             },
             5 => {
-                let [start, end] = [reader.bytes("scan start")?, reader.bytes("scan end")?];
+                let start = reader.bytes("scan start")?;
+                let end = reader.bytes("scan end")?;
                 if start.len() > KEY_BYTES_MAX || end.len() > KEY_BYTES_MAX {
                     return Err(DecodeError::OutOfRange { what: "scan bound" });
                 }

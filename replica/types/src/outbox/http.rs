@@ -94,13 +94,17 @@ impl HttpRequest {
     }
 
     pub(super) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        write_headers(&self.headers, out.bytes(self.method.as_bytes()).bytes(self.path.as_bytes())).bytes(&self.body)
+        out.bytes(self.method.as_bytes()).bytes(self.path.as_bytes());
+        write_headers(&self.headers, out);
+        out.bytes(&self.body)
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (method, path) = (reader.text(16, "method")?, reader.text(PATH_BYTES_MAX, "path")?);
+        let method = reader.text(16, "method")?;
+        let path = reader.text(PATH_BYTES_MAX, "path")?;
         let request = HttpRequest { method, path, headers: read_headers(reader)?, body: reader.bytes("body")? };
-        request.check().map(|()| request).map_err(|_| DecodeError::OutOfRange { what: "request of a message" })
+        request.check().map_err(|_| DecodeError::OutOfRange { what: "request of a message" })?;
+        Ok(request)
     }
 }
 
@@ -135,12 +139,15 @@ impl HttpResponse {
     }
 
     pub(crate) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        write_headers(&self.headers, out.u16(self.status)).bytes(&self.body)
+        out.u16(self.status);
+        write_headers(&self.headers, out);
+        out.bytes(&self.body)
     }
 
     pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         let response = HttpResponse::new(reader.u16("status")?, read_headers(reader)?, reader.bytes("body")?);
-        response.check().map(|()| response).map_err(|_| DecodeError::OutOfRange { what: "response" })
+        response.check().map_err(|_| DecodeError::OutOfRange { what: "response" })?;
+        Ok(response)
     }
 }
 
@@ -155,6 +162,7 @@ fn check_path(target: &str) -> Result<(), &'static str> {
     let mut path = Vec::new();
     for byte in target.bytes().take_while(|byte| *byte != b'?') {
         path.push(byte);
+        // A decoded byte can complete another escape, so this also undoes repeated encoding, as in `%252e`.
         while let [.., b'%', high, low] = path[..]
             && let (Some(high), Some(low)) = (char::from(high).to_digit(16), char::from(low).to_digit(16))
         {
@@ -170,7 +178,8 @@ fn check_header(name: &str, value: &str) -> Result<(), &'static str> {
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
     require(!name.is_empty() && name.bytes().all(is_token), "a header has an invalid name")?;
     let name = name.to_ascii_lowercase();
-    let is_reserved = RESERVED_HEADERS.contains(&&*name) || RESERVED_PREFIXES.iter().any(|it| name.starts_with(it));
+    let has_reserved_prefix = RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    let is_reserved = RESERVED_HEADERS.contains(&&*name) || has_reserved_prefix;
     require(!is_reserved, "a header is reserved, such as Host, Content-Length or Idempotency-Key")?;
     let is_text = value.bytes().all(|byte| byte == b'\t' || !byte.is_ascii_control());
     require(is_text, "a header's value has a line break or another control character")
@@ -180,8 +189,13 @@ fn require(condition: bool, problem: &'static str) -> Result<(), &'static str> {
     if condition { Ok(()) } else { Err(problem) }
 }
 
+/// Returns whether headers are within the limits on their number and their size.
 fn fit(headers: &Headers) -> bool {
-    headers.len() <= HEADERS_MAX && encoded_bytes(headers) - HEADER_OVERHEAD * headers.len() <= HEADER_BYTES_MAX
+    if headers.len() > HEADERS_MAX {
+        return false;
+    }
+    let text_bytes = encoded_bytes(headers) - HEADER_OVERHEAD * headers.len();
+    text_bytes <= HEADER_BYTES_MAX
 }
 
 fn encoded_bytes(headers: &Headers) -> usize {

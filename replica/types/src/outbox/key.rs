@@ -49,9 +49,14 @@ impl FromStr for Stream {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let number = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 24 && !text.starts_with('+'));
-        let bytes = number.and_then(|number| number.to_be_bytes().last_chunk().copied());
-        bytes.map(Stream).ok_or("a stream consists of 24 hexadecimal digits")
+        let problem = "a stream consists of 24 hexadecimal digits";
+        // `from_str_radix` would accept a plus sign.
+        if text.len() != 24 || text.starts_with('+') {
+            return Err(problem);
+        }
+        let number = u128::from_str_radix(text, 16).map_err(|_| problem)?;
+        let bytes = *number.to_be_bytes().last_chunk().ok_or(problem)?;
+        Ok(Stream(bytes))
     }
 }
 
@@ -77,10 +82,14 @@ impl DeliveryKey {
 
     /// Returns the key that displays as exactly this text.
     pub fn parse(text: &[u8]) -> Option<Self> {
-        let mut fields = str::from_utf8(text.strip_prefix(PREFIX.as_bytes())?).ok()?.split('-');
-        let (stream, id) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-        let key = DeliveryKey { stream, id, lane: fields.next().and_then(|lane| lane.parse().ok()) };
-        (key.to_string().as_bytes() == text).then_some(key)
+        let fields = text.strip_prefix(PREFIX.as_bytes())?;
+        let mut fields = str::from_utf8(fields).ok()?.split('-');
+        let stream = fields.next()?.parse().ok()?;
+        let id = fields.next()?.parse().ok()?;
+        let lane = fields.next().and_then(|lane| lane.parse().ok());
+        let key = DeliveryKey { stream, id, lane };
+        // The comparison refuses other spellings, an invalid lane and further fields.
+        if key.to_string().as_bytes() == text { Some(key) } else { None }
     }
 
     pub(crate) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
@@ -88,7 +97,8 @@ impl DeliveryKey {
     }
 
     pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (stream, id) = (Stream(reader.array("stream")?), reader.u64("message id")?);
+        let stream = Stream(reader.array("stream")?);
+        let id = reader.u64("message id")?;
         Ok(DeliveryKey { stream, id, lane: reader.option(|reader| reader.u8("lane"))? })
     }
 }
@@ -96,7 +106,10 @@ impl DeliveryKey {
 impl fmt::Display for DeliveryKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{PREFIX}{}-{}", self.stream, self.id)?;
-        self.lane.map_or(Ok(()), |lane| write!(f, "-{lane}"))
+        if let Some(lane) = self.lane {
+            write!(f, "-{lane}")?;
+        }
+        Ok(())
     }
 }
 

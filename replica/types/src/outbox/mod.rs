@@ -40,7 +40,8 @@ pub fn is_name(name: &str) -> bool {
 
 pub(crate) fn read_name(reader: &mut Reader) -> Result<String, DecodeError> {
     let what = "name";
-    Some(reader.text(NAME_BYTES_MAX, what)?).filter(|name| is_name(name)).ok_or(DecodeError::OutOfRange { what })
+    let name = reader.text(NAME_BYTES_MAX, what)?;
+    if is_name(&name) { Ok(name) } else { Err(DecodeError::OutOfRange { what }) }
 }
 
 /// What the replicas know about a destination. Only the delivery worker has its URL and its secrets.
@@ -85,7 +86,9 @@ impl Declaration {
 
     /// Appends the canonical encoding.
     pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        out.list(&self.destinations, |it, out| out.bytes(it.name.as_bytes()).u8(it.is_lockstep.into()));
+        out.list(&self.destinations, |destination, out| {
+            out.bytes(destination.name.as_bytes()).u8(destination.is_lockstep.into())
+        });
         out.list(&self.workers, |worker, out| out.bytes(worker.as_bytes()))
     }
 
@@ -95,7 +98,7 @@ impl Declaration {
         Ok(Declaration {
             destinations: reader.list(DESTINATIONS_MAX, "the number of destinations", destination)?,
             workers: reader
-                .list(WORKERS_MAX, "the number of workers", |it| it.text(Caller::NAME_BYTES_MAX, "worker"))?,
+                .list(WORKERS_MAX, "the number of workers", |reader| reader.text(Caller::NAME_BYTES_MAX, "worker"))?,
         })
     }
 }
@@ -131,12 +134,17 @@ impl Message {
 
     /// Appends the canonical encoding.
     pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        self.request.write(self.key.write(out.bytes(self.destination.as_bytes())).u64(self.sent_at.as_millis()))
+        out.bytes(self.destination.as_bytes());
+        self.key.write(out);
+        out.u64(self.sent_at.as_millis());
+        self.request.write(out)
     }
 
     /// Reads the canonical encoding.
     pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (destination, key, sent_at) = (read_name(reader)?, DeliveryKey::read(reader)?, reader.log_time("time")?);
+        let destination = read_name(reader)?;
+        let key = DeliveryKey::read(reader)?;
+        let sent_at = reader.log_time("time")?;
         Ok(Message { destination, key, sent_at, request: HttpRequest::read(reader)? })
     }
 }
@@ -177,22 +185,32 @@ impl Details {
 impl Answer {
     /// Returns whether the destination may have acted, although the answer is a failure or a redirect.
     pub fn is_uncertain(&self) -> bool {
-        self.details.as_ref().map_or(self.result.is_err(), |details| details.is_uncertain)
+        match &self.details {
+            Some(details) => details.is_uncertain,
+            // Without a record of the attempts, any failure leaves a doubt.
+            None => self.result.is_err(),
+        }
     }
 
     /// Returns the response, or the one with which a failed delivery has ended.
     pub fn last_response(&self) -> Option<&HttpResponse> {
-        self.result.as_ref().ok().or_else(|| self.details.as_ref()?.last_response.as_ref())
+        match &self.result {
+            Ok(response) => Some(response),
+            Err(_) => self.details.as_ref()?.last_response.as_ref(),
+        }
     }
 
     /// Returns an upper bound for the size of the encoding.
     pub fn bytes(&self) -> usize {
-        128 + self.result.as_ref().err().map_or(0, String::len) + self.last_response().map_or(0, HttpResponse::bytes)
+        let reason_bytes = self.result.as_ref().err().map_or(0, String::len);
+        let response_bytes = self.last_response().map_or(0, HttpResponse::bytes);
+        128 + reason_bytes + response_bytes
     }
 
     /// Appends the canonical encoding, which leaves out the details.
     pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        self.key.write(out.bytes(self.destination.as_bytes()));
+        out.bytes(self.destination.as_bytes());
+        self.key.write(out);
         match &self.result {
             Ok(response) => response.write(out.u8(1)),
             Err(reason) => out.u8(0).bytes(reason.as_bytes()),
@@ -201,7 +219,8 @@ impl Answer {
 
     /// Reads the canonical encoding.
     pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (destination, key) = (read_name(reader)?, DeliveryKey::read(reader)?);
+        let destination = read_name(reader)?;
+        let key = DeliveryKey::read(reader)?;
         let result = match reader.flag("kind of answer")? {
             true => Ok(HttpResponse::read(reader)?),
             false => Err(reader.text(REASON_BYTES_MAX, "reason")?),
@@ -218,8 +237,11 @@ impl Answer {
 
     fn read_with_details(reader: &mut Reader) -> Result<Self, DecodeError> {
         let answer = Answer::read(reader)?;
-        let details = reader.option(|it| {
-            Ok(Details::new(it.u32("attempts")?, it.flag("uncertainty")?, it.option(HttpResponse::read)?))
+        let details = reader.option(|reader| {
+            let attempts = reader.u32("attempts")?;
+            let is_uncertain = reader.flag("uncertainty")?;
+            let last_response = reader.option(HttpResponse::read)?;
+            Ok(Details::new(attempts, is_uncertain, last_response))
         })?;
         Ok(Answer { details, ..answer })
     }

@@ -49,8 +49,12 @@ impl MessageState {
             1 => reader.u64("ticket").map(MessageState::Ready),
             2 => Answer::read(reader).map(MessageState::Answered),
             3 => {
-                let answer = Some(Answer::read_with_details(reader)?).filter(|answer| answer.details.is_some());
-                answer.map(MessageState::Answered).ok_or(DecodeError::OutOfRange { what: "details of an answer" })
+                let answer = Answer::read_with_details(reader)?;
+                // An answer without details has the tag 2, and no value may have two encodings.
+                if answer.details.is_none() {
+                    return Err(DecodeError::OutOfRange { what: "details of an answer" });
+                }
+                Ok(MessageState::Answered(answer))
             }
             4 => Answer::read_with_details(reader).map(MessageState::Held),
             tag => Err(DecodeError::UnknownTag { what: "state of a message", tag }),
@@ -124,8 +128,12 @@ impl OutboxStatus {
         out.list(&self.backlogs, |Backlog { destination, messages, unhandled, bytes, oldest }, out| {
             out.bytes(destination.as_bytes()).u64(*messages).u64(*unhandled).u64(*bytes).u64(oldest.as_millis())
         });
-        out.list(&self.backfills, |it, out| out.bytes(it.name.as_bytes()).u64(it.keys).u8(it.is_failing.into()));
-        out.list(&self.senders, |it, out| out.raw(it.stream.as_bytes()).u64(it.bytes).u64(it.last.as_millis()))
+        out.list(&self.backfills, |backfill, out| {
+            out.bytes(backfill.name.as_bytes()).u64(backfill.keys).u8(backfill.is_failing.into())
+        });
+        out.list(&self.senders, |sender, out| {
+            out.raw(sender.stream.as_bytes()).u64(sender.bytes).u64(sender.last.as_millis())
+        })
     }
 
     /// Reads the canonical encoding.
@@ -133,16 +141,25 @@ impl OutboxStatus {
         Ok(OutboxStatus {
             declaration: Declaration::read(reader)?,
             is_paused: reader.flag("pause")?,
-            backlogs: reader.list(Self::LISTED_MAX, "backlogs", |it| {
-                let (destination, messages, unhandled) = (read_name(it)?, it.u64("messages")?, it.u64("answers")?);
-                Ok(Backlog { destination, messages, unhandled, bytes: it.u64("size")?, oldest: it.log_time("time")? })
+            backlogs: reader.list(Self::LISTED_MAX, "backlogs", |reader| {
+                Ok(Backlog {
+                    destination: read_name(reader)?,
+                    messages: reader.u64("messages")?,
+                    unhandled: reader.u64("answers")?,
+                    bytes: reader.u64("size")?,
+                    oldest: reader.log_time("time")?,
+                })
             })?,
-            backfills: reader.list(Self::LISTED_MAX, "backfills", |it| {
-                Ok(Backfill { name: read_name(it)?, keys: it.u64("keys")?, is_failing: it.flag("failure")? })
+            backfills: reader.list(Self::LISTED_MAX, "backfills", |reader| {
+                Ok(Backfill {
+                    name: read_name(reader)?,
+                    keys: reader.u64("keys")?,
+                    is_failing: reader.flag("failure")?,
+                })
             })?,
-            senders: reader.list(Self::LISTED_MAX, "senders", |it| {
-                let stream = Stream::from_bytes(it.array("stream")?);
-                Ok(Sender { stream, bytes: it.u64("size")?, last: it.log_time("time")? })
+            senders: reader.list(Self::LISTED_MAX, "senders", |reader| {
+                let stream = Stream::from_bytes(reader.array("stream")?);
+                Ok(Sender { stream, bytes: reader.u64("size")?, last: reader.log_time("time")? })
             })?,
         })
     }
