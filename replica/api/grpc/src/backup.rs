@@ -51,37 +51,50 @@ impl v1::backup_server::Backup for BackupService {
         let (chunks, mut queue) = mpsc::channel(1);
         let reader = Reader { ingress: Arc::clone(&self.ingress), pin, chunks };
         let task = tokio::spawn(reader.run(requests));
+
+        // The response is the description, then the chunks until the task ends, and then any error of the task.
         let chunks = futures::stream::poll_fn(move |cx| queue.poll_recv(cx))
             .map(|chunk| Ok(v1::ReadSnapshotResponse { chunk, ..Default::default() }));
-        let error = futures::stream::once(task)
-            .filter_map(|ended| std::future::ready(ended.unwrap_or_else(|_| Err(CoreStopped.into())).err().map(Err)));
-        Ok(Response::new(futures::stream::iter([Ok(description)]).chain(chunks).chain(error).boxed()))
+        let error = futures::stream::once(task).filter_map(|ended| {
+            let error = match ended {
+                Ok(Ok(())) => None,
+                Ok(Err(status)) => Some(status),
+                Err(_) => Some(CoreStopped.into()),
+            };
+            std::future::ready(error.map(Err))
+        });
+        let responses = futures::stream::iter([Ok(description)]).chain(chunks).chain(error);
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn read_log(&self, request: Request<v1::ReadLogRequest>) -> Result<Response<v1::ReadLogResponse>, Status> {
         let operations = self.ingress.authorize(request.metadata()).await?;
         self.ingress.for_admin()?;
-        let _turn = turn_to_read(&self.ingress, operations, request.metadata()).await?;
+        let _permit = acquire_read_permit(&self.ingress, operations, request.metadata()).await?;
         operations.committed_blocks(Height::new(request.get_ref().after)).await.map(Response::new)
     }
 }
 
 /// Waits until an authorized call may read a page of blocks. One page at a time bounds both the memory and the time
 /// that the core thread spends on reading.
-pub(super) async fn turn_to_read<'a>(
+pub(super) async fn acquire_read_permit<'a>(
     ingress: &'a Ingress,
     operations: &dyn Operations,
     metadata: &MetadataMap,
 ) -> Result<SemaphorePermit<'a>, Status> {
     hold_blocks(operations, metadata)?;
-    let turn = ingress.block_reads.acquire().await.expect("the semaphore is never closed");
-    if ingress.capacity.budget.is_short(Pool::Responses) { Err(Exhausted.into()) } else { Ok(turn) }
+    let permit = ingress.block_reads.acquire().await.expect("the semaphore is never closed");
+    if ingress.capacity.budget.is_short(Pool::Responses) {
+        return Err(Exhausted.into());
+    }
+    Ok(permit)
 }
 
 /// Passes on the [`HOLD_BLOCKS`] of an authorized call.
 fn hold_blocks(operations: &dyn Operations, metadata: &MetadataMap) -> Result<(), Status> {
     let Some(value) = metadata.get(HOLD_BLOCKS) else { return Ok(()) };
-    let numbers: Option<Vec<u64>> = value.to_str().unwrap_or_default().split(' ').map(|it| it.parse().ok()).collect();
+    let words = value.to_str().unwrap_or_default().split(' ');
+    let numbers: Option<Vec<u64>> = words.map(|word| word.parse().ok()).collect();
     let Some(&[reader, height, seconds]) = numbers.as_deref() else {
         return Err(Status::invalid_argument(format!("{HOLD_BLOCKS} must be three numbers")));
     };
@@ -111,7 +124,8 @@ impl Reader {
                 sleep_until(next_read).await;
                 let began = Instant::now();
                 let chunk = self.pin.read(&digest).await?;
-                next_read = began + Duration::from_secs_f64(chunk.len() as f64 / f64::from(BYTES_PER_SECOND));
+                let time_at_rate_limit = Duration::from_secs_f64(chunk.len() as f64 / f64::from(BYTES_PER_SECOND));
+                next_read = began + time_at_rate_limit;
                 self.chunks.send_timeout(chunk, IDLE_TIMEOUT).await.map_err(|_| idle())?;
             }
         }

@@ -33,8 +33,10 @@ impl ClientService {
     /// Serves `Exchange` in place of the generated server. [`framing`] explains why.
     pub fn stream(&self, call: &http::Request<Body>, requests: Messages, account: &Account) -> http::Response<Body> {
         let number = self.streams.fetch_add(1, Ordering::Relaxed);
-        let (failures, access) = (AcceptsFailures::of(call.headers()), Access::of(call.extensions()));
-        framing::response(stream::serve(Arc::clone(&self.ingress), number, requests, account, failures, access))
+        let failures = AcceptsFailures::of(call.headers());
+        let access = Access::of(call.extensions());
+        let responses = stream::serve(Arc::clone(&self.ingress), number, requests, account, failures, access);
+        framing::response(responses)
     }
 
     async fn answer(
@@ -44,19 +46,24 @@ impl ClientService {
         request: v1::Request,
         request_id: Option<&str>,
     ) -> Result<v1::Response, Status> {
-        let limit = metadata::grpc_timeout(metadata.as_ref());
+        let grpc_timeout = metadata::grpc_timeout(metadata.as_ref());
         let id = request.id;
         let (operation, timeout) = self.ingress.prepare(request).map_err(|error| match error {
             Unprepared::Refused(refusal) => status(refusal),
             Unprepared::Reserved => Denial::Reserved.into(),
             Unprepared::Invalid(error) => Status::invalid_argument(error.to_string()),
         })?;
-        let timeout = deadline::limit(metadata.as_ref(), limit.map_or(timeout, |limit| limit.min(timeout)))?;
-        let (access, account) = (Access::of(extensions), Account::of(extensions));
+
+        // The shortest of the request's own timeout, gRPC's timeout and the deadline applies.
+        let timeout = grpc_timeout.map_or(timeout, |grpc_timeout| grpc_timeout.min(timeout));
+        let timeout = deadline::limit(metadata.as_ref(), timeout)?;
+        let access = Access::of(extensions);
+        let account = Account::of(extensions);
         let call = Call { ingress: &self.ingress, access, account, timeout, request_id };
         let outcome = match operation {
             lockstep_wire::Operation::Command(Command::Plain { body }) => {
-                match call.write(idempotency::key(metadata.as_ref())?, body, &mut false).await {
+                let key = idempotency::key(metadata.as_ref())?;
+                match call.write(key, body, &mut false).await {
                     Ok(reply) => Outcome::Replied { reply },
                     Err(CallError::Failed(failure)) => Outcome::Failed { failure },
                     Err(error) => return Err(error.into()),

@@ -52,12 +52,13 @@ const NO_SESSIONS: &str = "a gateway offers no sessions; make unary calls with a
 
 /// Returns all gRPC services of a gateway.
 pub fn gateway_front_end(gateway: &Arc<Gateway>) -> Box<dyn GrpcFrontEnd> {
-    let (backend, services) = (|| Backend::Gateway(Arc::clone(gateway)), Services(Arc::clone(gateway)));
-    let most = FRAME_BYTES_MAX;
+    let backend = || Backend::Gateway(Arc::clone(gateway));
+    let services = Services(Arc::clone(gateway));
+    let bytes_max = FRAME_BYTES_MAX;
     let routes = reflection(&SERVICES)
-        .add_service(KeyValueServer::new(KeyValueService { backend: backend() }).max_decoding_message_size(most))
-        .add_service(MachineServer::new(MachineService { backend: backend() }).max_decoding_message_size(most))
-        .add_service(ClientServer::new(services.clone()).max_decoding_message_size(most))
+        .add_service(KeyValueServer::new(KeyValueService { backend: backend() }).max_decoding_message_size(bytes_max))
+        .add_service(MachineServer::new(MachineService { backend: backend() }).max_decoding_message_size(bytes_max))
+        .add_service(ClientServer::new(services.clone()).max_decoding_message_size(bytes_max))
         .add_service(HealthServer::new(services))
         .prepare();
     Box::new(FrontEnd { routes, watches: MachineService { backend: backend() } })
@@ -96,14 +97,20 @@ struct Services(pub Arc<Gateway>);
 
 impl Services {
     async fn answer(&self, metadata: &MetadataMap, request: v1::Request) -> Result<v1::Response, Status> {
-        self.0.accepting(convert::service_id("service_id", &request.service_id)?).map_err(errors::status)?;
-        let (headers, timeout) = (metadata.as_ref(), timeout_of(request.timeout_ms));
+        let service = convert::service_id("service_id", &request.service_id)?;
+        self.0.accepting(service).map_err(errors::status)?;
+
+        // The shortest of the request's own timeout, gRPC's timeout and the deadline applies.
+        let headers = metadata.as_ref();
+        let timeout = timeout_of(request.timeout_ms);
         let timeout = metadata::grpc_timeout(headers).map_or(timeout, |limit| limit.min(timeout));
         let timeout = deadline::limit(headers, timeout)?;
+
         let result = match convert::operation(request.operation)? {
             Operation::Read { body } => self.0.read(&Caller::ANONYMOUS, body, timeout).await,
             Operation::Command(Command::Plain { body }) => {
-                self.0.write(Access::UNRESTRICTED, idempotency::key(headers)?, body, timeout, &mut false).await
+                let key = idempotency::key(headers)?;
+                self.0.write(Access::UNRESTRICTED, key, body, timeout, &mut false).await
             }
             Operation::Command(_) => return Err(no_sessions()),
         };
@@ -163,12 +170,14 @@ impl Health for Services {
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        // The stream sends the first status, and then each one that differs from the last that it has sent.
         let start = (self.clone(), request.into_inner().service, None);
-        let statuses = stream::unfold(start, |(services, name, sent)| async move {
+        let statuses = stream::unfold(start, |(services, name, last_sent)| async move {
             loop {
                 let status = services.health(&name).await;
-                if sent != Some(status) {
-                    return Some((Ok(HealthCheckResponse { status: status.into() }), (services, name, Some(status))));
+                if last_sent != Some(status) {
+                    let response = HealthCheckResponse { status: status.into() };
+                    return Some((Ok(response), (services, name, Some(status))));
                 }
                 tokio::time::sleep(HEALTH_INTERVAL).await;
             }

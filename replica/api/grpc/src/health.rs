@@ -56,6 +56,7 @@ pub(crate) struct HealthService {
 }
 
 impl HealthService {
+    /// Starts a task that publishes the conditions for watches, until the replica drains.
     pub fn start(ingress: Arc<Ingress>) -> Self {
         let (sender, changes) = watch::channel([true, false, false]);
         let watched = Arc::clone(&ingress);
@@ -63,10 +64,15 @@ impl HealthService {
             loop {
                 let stage = watched.stage();
                 let health = conditions(&watched);
-                sender.send_if_modified(|known| std::mem::replace(known, health) != health);
+                sender.send_if_modified(|known| {
+                    let has_changed = *known != health;
+                    *known = health;
+                    has_changed
+                });
                 if stage >= Stage::Draining {
                     return;
                 }
+                // Waiting for the next stage lets watchers learn of a shutdown before the interval has passed.
                 let next = if stage == Stage::Up { Stage::ShuttingDown } else { Stage::Draining };
                 let _ = tokio::time::timeout(UPDATE_INTERVAL, watched.reached(next)).await;
             }
@@ -89,12 +95,14 @@ impl Health for HealthService {
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let condition = condition(&request.get_ref().service);
+        // The stream sends the first status, and then each one that differs from the last that it has sent.
         let start = (Arc::clone(&self.ingress), self.changes.clone(), None);
-        let statuses = stream::unfold(start, move |(ingress, mut changes, sent)| async move {
-            let differs = |health: &[bool; 3]| Some(status(&ingress, condition, *health)) != sent;
+        let statuses = stream::unfold(start, move |(ingress, mut changes, last_sent)| async move {
+            let differs = |health: &[bool; 3]| Some(status(&ingress, condition, *health)) != last_sent;
             let health = *changes.wait_for(differs).await.ok()?;
             let status = status(&ingress, condition, health);
-            Some((Ok(HealthCheckResponse { status: status.into() }), (ingress, changes, Some(status))))
+            let response = HealthCheckResponse { status: status.into() };
+            Some((Ok(response), (ingress, changes, Some(status))))
         });
         let end = stream::iter([Err(Status::unavailable("this replica is shutting down"))]);
         Ok(Response::new(statuses.chain(end).boxed()))
@@ -102,11 +110,9 @@ impl Health for HealthService {
 }
 
 fn condition(service: &str) -> Option<Condition> {
-    PROBES
-        .into_iter()
-        .chain(SERVICES)
-        .chain([BYZANTINE_SERVICE])
-        .find_map(|(name, condition)| (name == service).then_some(condition))
+    let mut known = PROBES.into_iter().chain(SERVICES).chain([BYZANTINE_SERVICE]);
+    let (_, condition) = known.find(|(name, _)| *name == service)?;
+    Some(condition)
 }
 
 fn conditions(ingress: &Ingress) -> [bool; 3] {
@@ -121,7 +127,9 @@ fn status(ingress: &Ingress, condition: Option<Condition>, [live, ready, serving
         Some(Condition::ReadyByzantine) => ready && ingress.settings.is_byzantine(),
         Some(Condition::ReadyUnsigned | Condition::ReadyKeyValue) if ingress.settings.is_byzantine() => false,
         Some(Condition::ReadyUnsigned) => serving,
-        Some(Condition::ReadyKeyValue) => serving && ingress.running().is_some_and(|it| it.machine.is_key_value()),
+        Some(Condition::ReadyKeyValue) => {
+            serving && ingress.running().is_some_and(|running| running.machine.is_key_value())
+        }
     };
     if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing }
 }

@@ -36,26 +36,29 @@ impl KeyValueService {
         request: KvRequest,
         id: Option<&str>,
     ) -> Result<KvReply, Status> {
-        let other = match self.backend.accepting(None).map_err(errors::status)? {
+        let wrong_machine = match self.backend.accepting(None).map_err(errors::status)? {
             MachineKind::KeyValue | MachineKind::KeyValueWithFaults => None,
             MachineKind::Etcd => Some("has etcd's API; use etcdctl or an etcd client library"),
             MachineKind::Wasm => {
                 Some("runs a WebAssembly state machine, not the key-value store; call lockstep.v1.Machine")
             }
         };
-        if let Some(other) = other {
-            return Err(Status::failed_precondition(format!("this service {other}")));
+        if let Some(advice) = wrong_machine {
+            return Err(Status::failed_precondition(format!("this service {advice}")));
         }
-        let reads = request.is_read();
+
+        let is_read = request.is_read();
         let body = request.checked().map_err(|error| Status::invalid_argument(error.to_string()))?;
         // The call is charged for one copy of the request.
         drop(request);
-        let key = if reads { None } else { idempotency::key(metadata.as_ref())? };
+        let key = if is_read { None } else { idempotency::key(metadata.as_ref())? };
         let has_key = key.is_some();
         let timeout = deadline::limit(metadata.as_ref(), metadata::timeout(metadata.as_ref()))?;
-        let (access, account) = (Access::of(extensions), Account::of(extensions));
+        let access = Access::of(extensions);
+        let account = Account::of(extensions);
         let call = Context { backend: &self.backend, access, account, timeout, request_id: id };
-        let reply = if reads { call.read(body).await? } else { call.write(key, body, &mut false).await? };
+        let reply = if is_read { call.read(body).await? } else { call.write(key, body, &mut false).await? };
+
         match KvReply::decode(reply) {
             Ok(KvReply::Invalid) => Err(Status::invalid_argument("the state machine rejected the request as invalid")),
             // The key now stands for this result, so an automatic retry could never succeed.
@@ -72,7 +75,7 @@ impl KeyValueService {
             Ok(reply) => Ok(reply),
             Err(error) => Err(Status::internal(format!(
                 "the {} was executed, but its reply cannot be decoded: {error}",
-                if reads { "read" } else { "write" }
+                if is_read { "read" } else { "write" }
             ))),
         }
     }

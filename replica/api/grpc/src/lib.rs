@@ -57,19 +57,24 @@ use crate::signed::ByzantineService;
 
 /// Returns the gRPC services of a replica.
 pub fn front_end(ingress: &Arc<Ingress>) -> Box<dyn GrpcFrontEnd> {
-    let services = health::SERVICES.iter().chain(ingress.settings.is_byzantine().then_some(&health::BYZANTINE_SERVICE));
-    let reflection = reflection(&services.map(|(name, _)| *name).collect::<Vec<_>>());
+    let mut names: Vec<_> = health::SERVICES.iter().map(|(name, _)| *name).collect();
+    if ingress.settings.is_byzantine() {
+        let (name, _) = health::BYZANTINE_SERVICE;
+        names.push(name);
+    }
+    let reflection = reflection(&names);
+
     let ingress = || Arc::clone(ingress);
     let backend = || Backend::Replica(ingress());
     let streams = Arc::new(ClientService::new(ingress()));
-    let most = limits::FRAME_BYTES_MAX;
+    let bytes_max = limits::FRAME_BYTES_MAX;
     Box::new(Services {
         backend: backend(),
         watches: MachineService { backend: backend() },
-        client: ClientServer::from_arc(Arc::clone(&streams)).max_decoding_message_size(most),
-        key_value: KeyValueServer::new(KeyValueService { backend: backend() }).max_decoding_message_size(most),
-        machine: MachineServer::new(MachineService { backend: backend() }).max_decoding_message_size(most),
-        control: ControlServer::new(ControlService { ingress: ingress() }).max_decoding_message_size(most),
+        client: ClientServer::from_arc(Arc::clone(&streams)).max_decoding_message_size(bytes_max),
+        key_value: KeyValueServer::new(KeyValueService { backend: backend() }).max_decoding_message_size(bytes_max),
+        machine: MachineServer::new(MachineService { backend: backend() }).max_decoding_message_size(bytes_max),
+        control: ControlServer::new(ControlService { ingress: ingress() }).max_decoding_message_size(bytes_max),
         frames: ByzantineService { ingress: ingress() },
         byzantine: ByzantineServer::new(ByzantineService { ingress: ingress() }),
         admin: AdminServer::new(AdminService { ingress: ingress() }),
@@ -147,14 +152,18 @@ fn route(mut routes: Routes, request: Request<Body>) -> Answer {
 /// Returns both versions of server reflection. Many clients, including Python's, know only `v1alpha`.
 fn reflection(services: &[&str]) -> Routes {
     let builder = || {
-        let builder = tonic_reflection::server::Builder::configure()
+        let mut builder = tonic_reflection::server::Builder::configure()
             .include_reflection_service(false)
             .register_encoded_file_descriptor_set(lockstep_wire::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET);
-        services.iter().fold(builder, |builder, name| builder.with_service_name(*name))
+        for name in services {
+            builder = builder.with_service_name(*name);
+        }
+        builder
     };
-    let valid = "the generated descriptors are valid";
-    Routes::new(builder().build_v1().expect(valid)).add_service(builder().build_v1alpha().expect(valid)).prepare()
+    let v1 = builder().build_v1().expect("the generated descriptors are valid");
+    let v1alpha = builder().build_v1alpha().expect("the generated descriptors are valid");
+    Routes::new(v1).add_service(v1alpha).prepare()
 }

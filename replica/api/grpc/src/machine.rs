@@ -34,7 +34,10 @@ impl MachineService {
             let request = Request::from_parts(MetadataMap::new(), extensions, lockstep_wire::decode(message.bytes())?);
             v1::machine_server::Machine::watch(self, request).await
         };
-        started.await.map_or_else(Status::into_http, |batches| framing::response(batches.into_inner()))
+        match started.await {
+            Ok(batches) => framing::response(batches.into_inner()),
+            Err(status) => status.into_http(),
+        }
     }
 
     fn context<'a>(
@@ -42,12 +45,13 @@ impl MachineService {
         metadata: &'a MetadataMap,
         extensions: &'a http::Extensions,
     ) -> Result<Context<'a>, Status> {
-        let (backend, headers) = (&self.backend, metadata.as_ref());
-        let (access, account) = (Access::of(extensions), Account::of(extensions));
-        let (request_id, timeout) =
-            (metadata::request_id(headers), deadline::limit(headers, metadata::timeout(headers)));
-        let timeout = timeout.map_err(|error| metadata::with_request_id(request_id, error.into()))?;
-        Ok(Context { backend, access, account, timeout, request_id })
+        let headers = metadata.as_ref();
+        let access = Access::of(extensions);
+        let account = Account::of(extensions);
+        let request_id = metadata::request_id(headers);
+        let timeout = deadline::limit(headers, metadata::timeout(headers))
+            .map_err(|error| metadata::with_request_id(request_id, error.into()))?;
+        Ok(Context { backend: &self.backend, access, account, timeout, request_id })
     }
 }
 
@@ -70,7 +74,8 @@ impl v1::machine_server::Machine for MachineService {
         let key = idempotency::key(metadata.as_ref());
         let key = key.map_err(|error| metadata::with_request_id(call.request_id, error.into()))?;
         let mut is_replayed = false;
-        let mut response = respond(&call, call.write(key, request.body, &mut is_replayed).await)?;
+        let result = call.write(key, request.body, &mut is_replayed).await;
+        let mut response = respond(&call, result)?;
         idempotency::mark(response.metadata_mut().as_mut(), is_replayed);
         Ok(response)
     }
@@ -88,11 +93,14 @@ impl v1::machine_server::Machine for MachineService {
         let (_, extensions, v1::WatchRequest { after, topic_prefix, service_id: service }) = request.into_parts();
         self.backend.accepting(service_id("service_id", &service)?).map_err(errors::status)?;
         drop(service);
-        let batches =
-            self.backend.watch(Access::of(&extensions), Account::of(&extensions), after, topic_prefix).await?;
-        Ok(Response::new(Box::pin(batches.map(|batch| {
+
+        let access = Access::of(&extensions);
+        let account = Account::of(&extensions);
+        let batches = self.backend.watch(access, account, after, topic_prefix).await?;
+        let responses = batches.map(|batch| {
             let Batch { events, position } = batch?;
             Ok(v1::WatchResponse { events: events.into_iter().map(Into::into).collect(), position })
-        }))))
+        });
+        Ok(Response::new(Box::pin(responses)))
     }
 }

@@ -34,11 +34,16 @@ impl ByzantineService {
         requests: Messages,
         account: &Account,
     ) -> http::Response<Body> {
-        let asks = |name| call.headers().get(name).is_some_and(|value| value == "true");
-        let history = self.ingress.history().ok().filter(|_| asks(ANNOUNCE_EPOCHS));
+        let asks_for = |name| call.headers().get(name).is_some_and(|value| value == "true");
+        let history = match self.ingress.history() {
+            Ok(history) if asks_for(ANNOUNCE_EPOCHS) => Some(history),
+            _ => None,
+        };
         let access = Access::of(call.extensions());
-        frames::serve(Arc::clone(&self.ingress), access, requests, account, asks(ACCEPT_QUORUM), history)
-            .map_or_else(Status::into_http, framing::response)
+        match frames::serve(Arc::clone(&self.ingress), access, requests, account, asks_for(ACCEPT_QUORUM), history) {
+            Ok(responses) => framing::response(responses),
+            Err(status) => status.into_http(),
+        }
     }
 }
 
@@ -70,7 +75,7 @@ impl v1::byzantine_server::Byzantine for ByzantineService {
     ) -> Result<Response<v1::GetBlocksResponse>, Status> {
         let operations = self.ingress.authorize(request.metadata()).await?;
         self.ingress.history()?;
-        let _turn = backup::turn_to_read(&self.ingress, operations, request.metadata()).await?;
+        let _permit = backup::acquire_read_permit(&self.ingress, operations, request.metadata()).await?;
         operations.certified_blocks(Height::new(request.get_ref().after)).await.map(Response::new)
     }
 

@@ -27,16 +27,23 @@ pub(super) async fn read(headers: &HeaderMap, body: Body, account: &Account) -> 
     if declared.is_some_and(|length| length > worth_reading) {
         return Err(too_large());
     }
-    let charge = account.wait(Pool::Messages, declared.unwrap_or(0).min(REQUEST_BYTES_MAX)).await?;
-    timeout(RECEIVE_TIMEOUT, collect(body, charge)).await.unwrap_or_else(|_| {
-        let message = format!("the request body did not arrive within {RECEIVE_TIMEOUT:?}");
-        Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", message))
-    })
+
+    let reserved_bytes = declared.unwrap_or(0).min(REQUEST_BYTES_MAX);
+    let charge = account.wait(Pool::Messages, reserved_bytes).await?;
+    match timeout(RECEIVE_TIMEOUT, collect(body, charge)).await {
+        Ok(collected) => collected,
+        Err(_) => {
+            let message = format!("the request body did not arrive within {RECEIVE_TIMEOUT:?}");
+            Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", message))
+        }
+    }
 }
 
+/// Reads a body, and grows its charge with the buffer. The rest of a refused body is read and discarded.
 async fn collect(body: Body, mut charge: Charge) -> Result<(Bytes, Charge), ApiError> {
     let mut chunks = body.into_data_stream();
-    let (mut bytes, mut length) = (Vec::with_capacity(charge.bytes()), 0);
+    let mut bytes = Vec::with_capacity(charge.bytes());
+    let mut length = 0;
     let mut rate = ReceiveRate::of(&charge);
     let error = loop {
         let Some(chunk) = rate.receive(chunks.next()).await? else { return Ok((bytes.into(), charge)) };
@@ -54,6 +61,7 @@ async fn collect(body: Body, mut charge: Charge) -> Result<(Bytes, Charge), ApiE
             break Exhausted.into();
         }
     };
+
     drop((bytes, charge));
     // Many clients read the response only after they have sent the whole body. Closing the connection before that would
     // show them a reset in place of the error.

@@ -25,7 +25,8 @@ pub(super) async fn serve(backend: &Backend, request: &Parts, account: &Account)
 
 /// Returns the resume token and the topic prefix.
 fn parameters(request: &Parts) -> Result<(Option<u64>, String), ApiError> {
-    let (mut after, mut prefix) = (None, None);
+    let mut after = None;
+    let mut prefix = None;
     for pair in request.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let value = percent_decode_str(value).decode_utf8_lossy();
@@ -62,7 +63,8 @@ fn encode(batch: Result<Batch, WatchError>, last_id: &mut Option<u64>) -> String
         *last_id = Some(event.sequence);
     }
     // An id without data moves the client's resume token and dispatches no event.
-    if last_id.replace(position) != Some(position) {
+    if *last_id != Some(position) {
+        *last_id = Some(position);
         text += &format!("id: {position}\n\n");
     }
     if text.is_empty() { ": keep-alive\n\n".to_owned() } else { text }

@@ -89,8 +89,14 @@ impl FrontEnds {
     pub fn new(backend: Backend, web: Arc<Web>) -> Self {
         let live = Arc::new(Live::new(backend.clone()));
         let [for_clients, for_web] = [Audience::Clients, Audience::Web].map(|audience| {
-            let (backend, web, live) = (backend.clone(), Arc::clone(&web), Arc::clone(&live));
-            Box::new(HttpApi { audience, backend, web, live, last_check: Mutex::default() }) as Box<dyn HttpFrontEnd>
+            let api = HttpApi {
+                audience,
+                backend: backend.clone(),
+                web: Arc::clone(&web),
+                live: Arc::clone(&live),
+                last_check: Mutex::default(),
+            };
+            Box::new(api) as Box<dyn HttpFrontEnd>
         });
         FrontEnds { for_clients, for_web }
     }
@@ -136,13 +142,14 @@ impl HttpFrontEnd for HttpApi {
                     self.backend.name_service(response.headers_mut());
                     response
                 }
+                // A foreign page passes the preflight, so that it can read the refusal of its request.
                 Err(_) if self.audience == Audience::Web && request.method == Method::OPTIONS => {
                     http::options(&Method::POST)
                 }
                 Err(error) => error.into_response(),
             };
             if self.audience == Audience::Web {
-                cors::let_read(&request, response.headers_mut());
+                cors::add_headers(&request, response.headers_mut());
             }
             http::with_common_headers(&request, response)
         })
@@ -150,6 +157,7 @@ impl HttpFrontEnd for HttpApi {
 }
 
 impl HttpApi {
+    /// Finds the route of a request, checks its method and its caller, and serves it.
     async fn route(&self, request: &Parts, body: Body, account: &Account) -> Result<Response<Body>, ApiError> {
         let (path, name) = match request.uri.path() {
             // This is HAProxy's default health check.
@@ -157,10 +165,11 @@ impl HttpApi {
             path => named::split(path),
         };
         let is_web = self.audience == Audience::Web;
-        let known = &ROUTES[..if is_web { WEB_ROUTES } else { ROUTES.len() }];
-        let Some((method, _, route)) = known.iter().find(|(_, known, _)| *known == path).cloned() else {
+        let known = if is_web { &ROUTES[..WEB_ROUTES] } else { &ROUTES[..] };
+        let Some((method, _, route)) = known.iter().find(|(_, known_path, _)| *known_path == path).cloned() else {
             return Err(wrong_route(known, StatusCode::NOT_FOUND, "not_found", "no such path"));
         };
+
         let route = match route {
             Route::Status | Route::Ready if request.method == Method::OPTIONS => Route::Ready,
             _ if request.method == Method::OPTIONS => return Ok(http::options(&method)),
@@ -175,10 +184,12 @@ impl HttpApi {
                 return Ok(http::allow(&method, error.into_response()));
             }
         };
+
         self.backend.check_service(&request.headers)?;
         let access = Access::of(&request.extensions);
-        if let (Backend::Replica(ingress), false) = (&self.backend, is_web) {
-            access.admit(ingress, if route == Route::Ready { http::STATUS } else { path })?;
+        if !is_web && let Backend::Replica(ingress) = &self.backend {
+            let checked_path = if route == Route::Ready { http::STATUS } else { path };
+            access.admit(ingress, checked_path)?;
         }
         let visitor = match route {
             Route::Status | Route::Ready => None,
@@ -192,6 +203,7 @@ impl HttpApi {
             }
             _ => None,
         };
+
         match route {
             Route::Call | Route::Query | Route::Webhook => {
                 self.execute(route, Admitted { request, name, visitor, account }, body).await
@@ -201,16 +213,22 @@ impl HttpApi {
             Route::Events => events::serve(&self.backend, request, account).await,
             Route::OpenApi => {
                 let description = context(&self.backend, access, request, account).description().await;
-                Ok(json_response(StatusCode::OK, &openapi::document(&description.map_err(ApiError::of_query)?)?))
+                let description = description.map_err(ApiError::of_query)?;
+                let document = openapi::document(&description)?;
+                Ok(json_response(StatusCode::OK, &document))
             }
             Route::Status => match &self.backend {
                 Backend::Replica(ingress) => Self::status(ingress, access),
                 Backend::Gateway(gateway) => Ok(Self::gateway_status(gateway).await),
             },
-            Route::Ready => Ok(http::allow(&method, self.ready(access).await.unwrap_or_else(ApiError::into_response))),
+            Route::Ready => {
+                let response = self.ready(access).await.unwrap_or_else(ApiError::into_response);
+                Ok(http::allow(&method, response))
+            }
         }
     }
 
+    /// Serves a call, a query or a webhook.
     async fn execute(&self, route: Route, admitted: Admitted<'_>, body: Body) -> Result<Response<Body>, ApiError> {
         let Admitted { request, name, account, .. } = admitted;
         let (body, _charge) = body::read(&request.headers, body, account).await?;
@@ -221,6 +239,7 @@ impl HttpApi {
             Some(name) => named::request(name, &body)?,
             None => body,
         };
+
         if let Some(visitor) = &admitted.visitor {
             self.web.charge(visitor, body.len(), 1);
             let kind = if route == Route::Query { Kind::Query } else { Kind::Call };
@@ -232,28 +251,41 @@ impl HttpApi {
                  use `lockstep kv put` and `lockstep kv get`, or the gRPC service lockstep.v1.KeyValue",
             ));
         }
-        let proving = receipts::backend(&request.headers, &self.backend)?;
+        let receipt_backend = receipts::backend(&request.headers, &self.backend)?;
         // Guests share their keys, so anybody could occupy the one that a provider is going to send.
         let key =
             if route == Route::Call { idempotency::key(&request.headers).map_err(ApiError::invalid)? } else { None };
-        let (has_key, mut is_replayed) = (key.is_some(), false);
+        let has_key = key.is_some();
+
         let turn = match &admitted.visitor {
             Some(visitor) => Some(Box::pin(self.web.turn(visitor)).await?),
             None => None,
         };
-        let mut call = context(proving.as_ref().unwrap_or(&self.backend), admitted.access(), request, account);
-        let limited = deadline::limit(&request.headers, call.timeout).map(|timeout| call.timeout = timeout);
-        let result = match limited {
-            Ok(()) if route == Route::Query => Ok(call.read(body).await),
-            Ok(()) => Ok(call.write(key, body, &mut is_replayed).await),
-            Err(error) => Err(error),
+        let backend = receipt_backend.as_ref().unwrap_or(&self.backend);
+        let mut call = context(backend, admitted.access(), request, account);
+        // The timeout stands for the deadline from here on, so this must follow the wait for the turn.
+        call.timeout = match deadline::limit(&request.headers, call.timeout) {
+            Ok(timeout) => timeout,
+            Err(error) => {
+                // Nothing has executed, so the turn must not be kept for the pause, as a dropped one is.
+                if let Some(turn) = turn {
+                    turn.end(None);
+                }
+                return Err(error.into());
+            }
         };
-        turn.into_iter().for_each(|turn| turn.end(result.as_ref().ok().and_then(|result| result.as_ref().err())));
-        let result = result?.map_err(|error| match route {
+        let mut is_replayed = false;
+        let result =
+            if route == Route::Query { call.read(body).await } else { call.write(key, body, &mut is_replayed).await };
+        if let Some(turn) = turn {
+            turn.end(result.as_ref().err());
+        }
+
+        let result = result.map_err(|error| match route {
             Route::Query => ApiError::of_query(error),
             _ => ApiError::of_write(error, has_key),
         });
-        let mut response = match (proving, result) {
+        let mut response = match (receipt_backend, result) {
             (Some(backend), result) => receipts::response(result, backend.take_receipt()),
             (None, Ok(reply)) => response(StatusCode::OK, content_type(&reply), reply),
             (None, Err(error)) if name.is_some() => error.into_chosen_response(),
@@ -286,20 +318,23 @@ impl HttpApi {
             Backend::Gateway(gateway) if self.audience == Audience::Web => self.recent_problem(gateway).await,
             Backend::Gateway(gateway) => gateway.machine_status().await.err(),
         };
+        let Some(problem) = problem else { return Ok(json_response(StatusCode::OK, &json!({ "ready": true }))) };
         // The reason may name keys and addresses.
-        match problem.map(|it| if self.audience == Audience::Web { "this server is not ready".to_owned() } else { it })
-        {
-            Some(problem) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", problem)),
-            None => Ok(json_response(StatusCode::OK, &json!({ "ready": true }))),
-        }
+        let message = if self.audience == Audience::Web { "this server is not ready".to_owned() } else { problem };
+        Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", message))
     }
 
     /// Checks a gateway at most once a second, because anybody may ask and each check costs the service a block.
     async fn recent_problem(&self, gateway: &Gateway) -> Option<String> {
         let mut last = self.last_check.lock().await;
-        if last.as_ref().is_none_or(|(at, _)| at.elapsed() >= Duration::from_secs(1)) {
-            // A client that leaves must not cause the next check.
-            let previous = last.take().map_or_else(|| Some(String::new()), |(_, problem)| problem);
+        let is_stale = last.as_ref().is_none_or(|(checked_at, _)| checked_at.elapsed() >= Duration::from_secs(1));
+        if is_stale {
+            // A client that leaves must not cause the next check, so the time is stored before the wait. Until a
+            // first check has ended, the gateway counts as not ready.
+            let previous = match last.take() {
+                Some((_, problem)) => problem,
+                None => Some(String::new()),
+            };
             *last = Some((Instant::now(), previous));
             let problem = gateway.machine_status().await.err();
             *last = Some((Instant::now(), problem));
@@ -327,7 +362,8 @@ impl HttpApi {
 
     /// Describes the service from a verified read. The fields that describe one replica are absent.
     async fn gateway_status(gateway: &Gateway) -> Response<Body> {
-        let (genesis, machine) = (gateway.genesis(), gateway.machine_status().await);
+        let genesis = gateway.genesis();
+        let machine = gateway.machine_status().await;
         let status = json!({
             "service": genesis.service.to_string(),
             "ready": machine.is_ok(),

@@ -24,7 +24,10 @@ pub(super) fn split(path: &str) -> (&str, Option<&str>) {
 
 /// Returns the path of a route, if it can have one.
 pub(super) fn path(base: &str, name: &str) -> Option<String> {
-    is_addressable(name).then(|| format!("{base}/{}", utf8_percent_encode(name, ESCAPED)))
+    if !is_addressable(name) {
+        return None;
+    }
+    Some(format!("{base}/{}", utf8_percent_encode(name, ESCAPED)))
 }
 
 /// Clients and proxies remove these segments from a URL.
@@ -35,11 +38,13 @@ fn is_addressable(name: &str) -> bool {
 /// Returns the request for a route. The body is checked, so that it cannot name a second route behind a proxy that
 /// authorizes by path. It is not encoded again, which could change its numbers.
 pub(super) fn request(segment: &str, body: &[u8]) -> Result<Bytes, ApiError> {
-    let (name, body) = (name(segment)?, text(body)?);
+    let name = name(segment)?;
+    let body = text(body)?;
     let body = if body.trim_ascii().is_empty() { "{}" } else { body };
     serde_json::from_str::<IgnoredAny>(body)
         .map_err(|error| ApiError::invalid(format!("the body must be one JSON value: {error}")))?;
-    Ok(["{", &Value::from(name).to_string(), ":", body, "}"].concat().into())
+    let quoted_name = Value::from(name).to_string();
+    Ok(["{", &quoted_name, ":", body, "}"].concat().into())
 }
 
 /// Returns the name of the route in a segment of a path.

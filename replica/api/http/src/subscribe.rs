@@ -26,28 +26,35 @@ const ID_BYTES_MAX: usize = 64;
 /// Returns the ids and the queries of a request, given the route in its path if it has one.
 pub(super) fn parse(segment: Option<&str>, body: &[u8]) -> Result<(Vec<String>, Vec<Bytes>), ApiError> {
     if let Some(segment) = segment {
-        return Ok((vec![named::name(segment)?.into_owned()], vec![named::request(segment, body)?]));
+        let id = named::name(segment)?.into_owned();
+        let query = named::request(segment, body)?;
+        return Ok((vec![id], vec![query]));
     }
-    members(named::text(body)?).map(|members| members.into_iter().unzip()).ok_or_else(|| {
-        ApiError::invalid(format!(
+    let Some(members) = members(named::text(body)?) else {
+        return Err(ApiError::invalid(format!(
             "the body must be a JSON object of the form {{\"ID\": {{\"ROUTE\": BODY}}}}, with 1 to {QUERIES_MAX} \
              different ids of at most {ID_BYTES_MAX} bytes"
-        ))
-    })
+        )));
+    };
+    Ok(members.into_iter().unzip())
 }
 
 /// Splits an object into its names and the unchanged texts of its values. Encoding those again could change numbers.
 fn members(text: &str) -> Option<Vec<(String, Bytes)>> {
-    let (mut rest, mut members) = (text.trim_ascii().strip_prefix('{')?, Vec::<(String, Bytes)>::new());
+    let mut rest = text.trim_ascii().strip_prefix('{')?;
+    let mut members: Vec<(String, Bytes)> = Vec::new();
     loop {
         let id: String = take(&mut rest)?;
-        let value = rest.trim_ascii_start().strip_prefix(':')?.trim_ascii_start();
-        rest = value;
+        // The value is parsed only to find its end.
+        let from_value = rest.trim_ascii_start().strip_prefix(':')?.trim_ascii_start();
+        rest = from_value;
         take::<IgnoredAny>(&mut rest)?;
+        let value = &from_value.as_bytes()[..from_value.len() - rest.len()];
+
         if members.len() == QUERIES_MAX || id.len() > ID_BYTES_MAX || members.iter().any(|(other, _)| *other == id) {
             return None;
         }
-        members.push((id, Bytes::copy_from_slice(&value.as_bytes()[..value.len() - rest.len()])));
+        members.push((id, Bytes::copy_from_slice(value)));
         match rest.trim_ascii_start() {
             "}" => return Some(members),
             more => rest = more.strip_prefix(',')?,
@@ -55,6 +62,7 @@ fn members(text: &str) -> Option<Vec<(String, Bytes)>> {
     }
 }
 
+/// Parses the JSON value at the start of `rest`, and moves `rest` past it.
 fn take<T: serde::de::DeserializeOwned>(rest: &mut &str) -> Option<T> {
     let mut values = serde_json::Deserializer::from_str(rest).into_iter();
     let value = values.next()?.ok()?;
@@ -75,6 +83,7 @@ pub(super) fn response(
     // The end of a token goes first, so that no result follows it.
     let prefer_left = |_: &mut ()| stream::PollNext::Left;
     let events = stream::select_with_strategy(revoked.map(Err).into_stream(), events, prefer_left).boxed();
+    // The state becomes `None` with the first error, which ends the stream after that event.
     event_stream(stream::unfold(Some(events), |events| async move {
         let mut events = events?;
         match events.next().await? {

@@ -28,10 +28,12 @@ pub(super) async fn activate(
     admin: Admin<'_>,
     request: v1::ActivateCodeRequest,
 ) -> Result<v1::ActivateCodeResponse, Status> {
-    let (id, limits) = (code_id("sha256", &request.sha256)?, checked_limits(request.limits.unwrap_or_default())?);
+    let id = code_id("sha256", &request.sha256)?;
+    let limits = checked_limits(request.limits.unwrap_or_default())?;
     let view = admin.view(READ_TIMEOUT).await?;
     let deployment = &view.status().deployment;
-    if deployment.active.is_some_and(|active| active.id == id) && deployment.limits == limits {
+    let is_active = deployment.active.is_some_and(|active| active.id == id);
+    if is_active && deployment.limits == limits {
         return Ok(response(State::Active, String::new()));
     }
     if deployment.stored(id).is_none() {
@@ -41,14 +43,18 @@ pub(super) async fn activate(
         return Ok(obstacle);
     }
 
-    let level = admin.operations().required_level(id);
-    if view.status().feature_level < level && !admin.raise_level(level, READ_TIMEOUT).await? {
-        return Ok(response(State::Compiling, LEVEL_TOO_LOW.to_owned()));
+    let required_level = admin.operations().required_level(id);
+    if view.status().feature_level < required_level {
+        let is_raised = admin.raise_level(required_level, READ_TIMEOUT).await?;
+        if !is_raised {
+            return Ok(response(State::Compiling, LEVEL_TOO_LOW.to_owned()));
+        }
     }
     if view.status().feature_level < FeatureLevel::START_CHECK && limits.are_tight(deployment.limits) {
         // That level checks whether the code can start. Without it, the activation proceeds as in earlier releases.
         admin.raise_level(FeatureLevel::START_CHECK, READ_TIMEOUT).await?;
     }
+
     let command = Command::ActivateCode { id, limits, expected_version: deployment.version };
     let outcome = admin.commit(&command, COMMIT_TIMEOUT).await?;
     // Without a snapshot, every restart would need the replaced code again to replay the log. A failure only costs
@@ -86,9 +92,10 @@ async fn prepare(admin: Admin<'_>, id: CodeId, limits: CodeLimits) -> Result<Opt
     let deadline = Instant::now() + COMPILE_WAIT;
     loop {
         let Compilation { own, voters, quorum } = admin.operations().compile_code(id, limits).await?;
-        match decide(&own, &voters, quorum) {
-            Err(obstacle) if obstacle.state() == State::Compiling && Instant::now() < deadline => {}
-            decision => return Ok(decision.err()),
+        let Err(obstacle) = decide(&own, &voters, quorum) else { return Ok(None) };
+        let keeps_waiting = obstacle.state() == State::Compiling && Instant::now() < deadline;
+        if !keeps_waiting {
+            return Ok(Some(obstacle));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -100,8 +107,12 @@ fn decide(
     voters: &[(Slot, Readiness)],
     quorum: usize,
 ) -> Result<(), v1::ActivateCodeResponse> {
-    let (mut waiting, mut unreachable) = (Vec::new(), Vec::new());
-    let standby = voters.iter().all(|(slot, _)| *slot != own.0).then_some(own);
+    let (own_slot, _) = own;
+    let is_voter = voters.iter().any(|(slot, _)| slot == own_slot);
+    let standby = if is_voter { None } else { Some(own) };
+
+    let mut waiting = Vec::new();
+    let mut unreachable = Vec::new();
     for (slot, readiness) in voters.iter().chain(standby) {
         match readiness {
             Readiness::Ready => {}
@@ -113,7 +124,10 @@ fn decide(
             }
         }
     }
-    if voters.iter().filter(|(_, readiness)| *readiness == Readiness::Ready).count() < quorum {
+
+    // An unreachable member delays the activation only if the ready voters are no quorum.
+    let ready_voters = voters.iter().filter(|(_, readiness)| *readiness == Readiness::Ready).count();
+    if ready_voters < quorum {
         waiting.extend(unreachable);
     }
     if waiting.is_empty() { Ok(()) } else { Err(response(State::Compiling, waiting.join("; "))) }

@@ -37,9 +37,12 @@ pub(super) async fn import(
 }
 
 async fn receive(running: &Running, mut requests: Streaming<v1::ImportRequest>) -> Result<Vec<ImportStep>, Status> {
-    let (ours, mut steps) = (running.genesis.service, Vec::new());
+    let ours = running.genesis.service;
+    let mut steps = Vec::new();
     while let Some(request) = requests.message().await? {
-        if let Some(theirs) = service_id("service_id", &request.service_id)?.filter(|theirs| *theirs != ours) {
+        if let Some(theirs) = service_id("service_id", &request.service_id)?
+            && theirs != ours
+        {
             let message = format!("this replica serves service {ours}, not {theirs}; check the address");
             return Err(Status::failed_precondition(message));
         }
@@ -80,12 +83,18 @@ async fn refuse_early(
 ) -> Result<Option<ImportRefusal>, Status> {
     let view = admin.view(COMMIT_TIMEOUT).await?;
     let quota_bytes = admin.ingress().overview().await?.usage.quota_bytes.unwrap_or(u64::MAX);
-    Ok(match view.import() {
-        ImportState::RuledOut => Some(ImportRefusal::HasData),
-        _ if view.status().feature_level >= FeatureLevel::IMPORTS => None,
-        _ if machine != running.genesis.machine.as_bytes() => {
-            Some(ImportRefusal::OtherMachine { machine: running.genesis.machine.clone() })
-        }
-        _ => (state_bytes > quota_bytes).then_some(ImportRefusal::QuotaExceeded { state_bytes, quota_bytes }),
-    })
+    if view.import() == ImportState::RuledOut {
+        return Ok(Some(ImportRefusal::HasData));
+    }
+    // From this level on, the log can make the other checks.
+    if view.status().feature_level >= FeatureLevel::IMPORTS {
+        return Ok(None);
+    }
+    if machine != running.genesis.machine.as_bytes() {
+        return Ok(Some(ImportRefusal::OtherMachine { machine: running.genesis.machine.clone() }));
+    }
+    if state_bytes > quota_bytes {
+        return Ok(Some(ImportRefusal::QuotaExceeded { state_bytes, quota_bytes }));
+    }
+    Ok(None)
 }

@@ -64,7 +64,8 @@ impl v1::admin_server::Admin for AdminService {
     async fn genesis(&self, request: Request<v1::GenesisRequest>) -> Result<Response<v1::GenesisResponse>, Status> {
         let operations = self.ingress.authorize(request.metadata()).await?;
         let genesis = self.checked_genesis(request.into_inner().genesis)?;
-        Ok(Response::new(v1::GenesisResponse { created: operations.bootstrap(genesis, None).await? }))
+        let created = operations.bootstrap(genesis, None).await?;
+        Ok(Response::new(v1::GenesisResponse { created }))
     }
 
     async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> Result<Response<v1::HandOverResponse>, Status> {
@@ -76,7 +77,8 @@ impl v1::admin_server::Admin for AdminService {
         let operations = self.ingress.authorize(request.metadata()).await?;
         let v1::JoinRequest { genesis, slot } = request.into_inner();
         let genesis = self.checked_genesis(genesis)?;
-        Ok(Response::new(v1::JoinResponse { created: operations.bootstrap(genesis, Some(Slot::new(slot))).await? }))
+        let created = operations.bootstrap(genesis, Some(Slot::new(slot))).await?;
+        Ok(Response::new(v1::JoinResponse { created }))
     }
 
     async fn change_members(
@@ -100,7 +102,8 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::SiteStatement>,
     ) -> Result<Response<v1::AnnounceSiteResponse>, Status> {
-        self.ingress.authorize(request.metadata()).await?.announce_site(request.into_inner())?;
+        let operations = self.ingress.authorize(request.metadata()).await?;
+        operations.announce_site(request.into_inner())?;
         Ok(Response::new(v1::AnnounceSiteResponse {}))
     }
 
@@ -108,8 +111,10 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::RelayStatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        let (member, access) = (Slot::new(request.get_ref().slot), Access::of(request.extensions()));
-        Ok(Response::new(self.ingress.report_of(member, access).await?.into()))
+        let member = Slot::new(request.get_ref().slot);
+        let access = Access::of(request.extensions());
+        let report = self.ingress.report_of(member, access).await?;
+        Ok(Response::new(report.into()))
     }
 
     async fn metrics(&self, _: Request<v1::MetricsRequest>) -> Result<Response<v1::MetricsResponse>, Status> {

@@ -45,6 +45,7 @@ pub(super) async fn upload(admin: Admin<'_>, parts: Streaming<v1::UploadCodeRequ
             outcome => return Err(Status::internal(format!("unexpected outcome: {outcome}"))),
         }
     }
+    // Another upload may have replaced this one after its last chunk.
     if !is_stored(admin, id).await? {
         return Err(interfered());
     }
@@ -55,7 +56,8 @@ pub(super) async fn upload(admin: Admin<'_>, parts: Streaming<v1::UploadCodeRequ
 /// Returns the declared identity and the content of the file.
 async fn receive(mut parts: Streaming<v1::UploadCodeRequest>) -> Result<(CodeId, Vec<u8>), Status> {
     let idle = |_| Status::deadline_exceeded(format!("the upload sent nothing for {IDLE_TIMEOUT:?}; start it again"));
-    let (mut id, mut file) = (None, Vec::new());
+    let mut id = None;
+    let mut file = Vec::new();
     while let Some(part) = timeout(IDLE_TIMEOUT, parts.message()).await.map_err(idle)?? {
         if id.is_none() {
             id = Some(code_id("sha256", &part.sha256)?);
@@ -66,7 +68,8 @@ async fn receive(mut parts: Streaming<v1::UploadCodeRequest>) -> Result<(CodeId,
         }
         file.extend_from_slice(&part.data);
     }
-    Ok((id.ok_or_else(|| Status::invalid_argument("the upload is empty"))?, file))
+    let id = id.ok_or_else(|| Status::invalid_argument("the upload is empty"))?;
+    Ok((id, file))
 }
 
 async fn is_stored(admin: Admin<'_>, id: CodeId) -> Result<bool, Status> {

@@ -49,16 +49,21 @@ pub(super) fn document(description: &[u8]) -> Result<Value, ApiError> {
     for (name, schema) in definitions {
         document["components"]["schemas"][identifier(&name)] = known.convert(schema);
     }
+
     for (base, verb, routes) in [(CALL, "call", calls), (QUERY, "query", queries)] {
+        // Without named routes, the document describes the path that takes any bytes.
         if routes.is_empty() {
             let bytes = json!({ "type": "string", "format": "binary" });
-            let (request, reply) = (content("application/octet-stream", bytes.clone()), content("*/*", bytes));
+            let request = content("application/octet-stream", bytes.clone());
+            let reply = content("*/*", bytes);
             document["paths"][base]["post"] = operation(base, verb, request, reply);
         }
         for (name, Route { description, request, reply, access }) in routes {
             let Some(path) = named::path(base, &name) else { continue };
-            let [request, reply] = [request, reply].map(|schema| content(JSON, known.convert(schema)));
-            let mut operation = operation(base, &format!("{verb}_{}", identifier(&name)), request, reply);
+            let request = content(JSON, known.convert(request));
+            let reply = content(JSON, known.convert(reply));
+            let id = format!("{verb}_{}", identifier(&name));
+            let mut operation = operation(base, &id, request, reply);
             if access == "users" {
                 operation["security"] = json!([{ "User": [] }]);
                 document["components"]["securitySchemes"]["User"] = json!({ "type": "http", "scheme": "bearer" });

@@ -24,6 +24,7 @@ impl Definitions {
         }
     }
 
+    /// Returns the value that a keyword gets in the document, or `None` if the keyword is left out.
     fn keyword(&self, keyword: &str, value: Value) -> Option<Value> {
         Some(match (keyword, value) {
             ("$ref", Value::String(target)) => self.reference(&target)?.into(),
@@ -44,15 +45,25 @@ impl Definitions {
             // Some generators follow references even in data.
             ("type" | "const" | "default", data)
             | ("enum" | "examples" | "required", data @ Value::Array(_))
-            | ("dependentRequired", data @ Value::Object(_)) => Some(data).filter(|data| !has_reference(data))?,
+            | ("dependentRequired", data @ Value::Object(_)) => {
+                if has_reference(&data) {
+                    return None;
+                }
+                data
+            }
             _ => return None,
         })
     }
 
+    /// Translates a reference to one of the definitions. Returns `None` for any other target.
     fn reference(&self, target: &str) -> Option<String> {
         let pointer = percent_decode_str(target).decode_utf8().ok()?;
+        // A JSON pointer escapes `/` as `~1`, and `~` as `~0`.
         let name = pointer.strip_prefix("#/$defs/")?.replace("~1", "/").replace("~0", "~");
-        self.0.contains(&name).then(|| format!("#/components/schemas/{}", identifier(&name)))
+        if !self.0.contains(&name) {
+            return None;
+        }
+        Some(format!("#/components/schemas/{}", identifier(&name)))
     }
 }
 

@@ -24,9 +24,10 @@ pub(crate) fn check(web: &Web, request: &Parts) -> Result<(), ApiError> {
         None => !is_from_other_site(request),
         Some(origin) => is_own(request, origin) || web.settings().settings.allows_origin(origin),
     };
-    is_allowed
-        .then_some(())
-        .ok_or_else(|| forbidden("the page's origin is not among the allowed origins of this service"))
+    if !is_allowed {
+        return Err(forbidden("the page's origin is not among the allowed origins of this service"));
+    }
+    Ok(())
 }
 
 pub(crate) fn forbidden(reason: impl ToString) -> ApiError {
@@ -42,7 +43,7 @@ fn is_own(request: &Parts, origin: &str) -> bool {
 }
 
 /// Lets a page read a response, or make the request that it asks about.
-pub(crate) fn let_read(request: &Parts, response: &mut HeaderMap) {
+pub(crate) fn add_headers(request: &Parts, response: &mut HeaderMap) {
     let Some(origin) = request.headers.get(ORIGIN) else { return };
     response.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
     response.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
@@ -50,7 +51,8 @@ pub(crate) fn let_read(request: &Parts, response: &mut HeaderMap) {
     if request.method == Method::OPTIONS {
         response.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, OPTIONS"));
         response.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("7200"));
-        let wanted = request.headers.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
-        response.extend(wanted.map(|names| (ACCESS_CONTROL_ALLOW_HEADERS, names)));
+        if let Some(names) = request.headers.get(ACCESS_CONTROL_REQUEST_HEADERS) {
+            response.append(ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
+        }
     }
 }

@@ -38,7 +38,8 @@ pub(super) fn follow(web: &Arc<Web>, path: PathBuf) -> Result<(), String> {
     let run = move || {
         loop {
             std::thread::sleep(INTERVAL);
-            let (Some(web), content) = (web.upgrade(), read(&path)) else { return };
+            let Some(web) = web.upgrade() else { return };
+            let content = read(&path);
             if content != last
                 && let Err(error) = apply(&web, &path, &content)
             {
@@ -48,7 +49,8 @@ pub(super) fn follow(web: &Arc<Web>, path: PathBuf) -> Result<(), String> {
         }
     };
     let thread = std::thread::Builder::new().name("web-settings".to_owned()).spawn(run);
-    thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+    thread.map_err(|error| format!("cannot start a thread: {error}"))?;
+    Ok(())
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {

@@ -63,7 +63,10 @@ impl Web {
     /// The file is unreadable or invalid. The message names the cause.
     pub fn load(path: Option<PathBuf>) -> Result<Arc<Self>, String> {
         let web = Arc::new(Web::default());
-        path.map_or(Ok(()), |path| file::follow(&web, path)).map(|()| web)
+        if let Some(path) = path {
+            file::follow(&web, path)?;
+        }
+        Ok(web)
     }
 
     fn settings(&self) -> Arc<Loaded> {
@@ -93,10 +96,14 @@ impl Web {
     /// client that forges the header cannot use up the rate of somebody who connects from elsewhere.
     pub(crate) fn guest(&self, headers: &HeaderMap, account: &Account) -> Result<Visitor, ApiError> {
         let forwarded = headers.get_all("x-forwarded-for").iter().next_back().and_then(|value| value.to_str().ok());
-        let client = forwarded.and_then(|list| list.rsplit(',').next()).and_then(rates::network);
+        let last_entry = forwarded.and_then(|list| list.rsplit(',').next());
+        let forwarded_network = last_entry.and_then(rates::network);
+        let connected_network = account.address().map(rates::network_of);
+
         let mut hasher = DefaultHasher::new();
-        (account.address().map(rates::network_of), client).hash(&mut hasher);
-        self.admit(Digest::of(&hasher.finish().to_le_bytes()), Caller::GUEST)
+        (connected_network, forwarded_network).hash(&mut hasher);
+        let id = Digest::of(&hasher.finish().to_le_bytes());
+        self.admit(id, Caller::GUEST)
     }
 
     fn admit(&self, id: Digest, caller: Caller) -> Result<Visitor, ApiError> {
@@ -125,7 +132,8 @@ impl Web {
 
     /// Returns a future that completes when a request's token stops being valid, for its age or under new settings.
     pub(crate) fn revoked(&self, headers: &HeaderMap) -> BoxFuture<'static, ApiError> {
-        let (Some(token), mut current) = (bearer(headers), self.current.subscribe()) else { return pending().boxed() };
+        let Some(token) = bearer(headers) else { return pending().boxed() };
+        let mut current = self.current.subscribe();
         Box::pin(async move {
             loop {
                 let loaded = Arc::clone(&current.borrow_and_update());
@@ -133,6 +141,7 @@ impl Web {
                     Ok(user) => user.expires.duration_since(SystemTime::now()).unwrap_or_default(),
                     Err(error) => return ApiError::unauthenticated(error),
                 };
+                // The token is checked again when it expires or the settings change. An error means that `Web` is gone.
                 if let Ok(Err(_)) = timeout(left, current.changed()).await {
                     return ApiError::unauthenticated("the server has stopped checking tokens");
                 }
@@ -143,9 +152,12 @@ impl Web {
 
 /// Returns the token of a request. Another scheme, such as the password of a proxy, is none.
 fn bearer(headers: &HeaderMap) -> Option<String> {
-    headers.get_all(AUTHORIZATION).iter().find_map(|value| {
+    for value in headers.get_all(AUTHORIZATION) {
         let value = String::from_utf8_lossy(value.as_bytes());
         let (scheme, token) = value.split_once([' ', '\t']).unwrap_or((&value, ""));
-        scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
-    })
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return Some(token.trim().to_owned());
+        }
+    }
+    None
 }

@@ -2,6 +2,15 @@
 //!
 //! A visitor has one time, which each request moves ahead by the interval of the rate. It is refused while that time is
 //! more than a burst ahead of the clock. An entry whose time has passed says nothing, and is dropped.
+//!
+//! With one request a second, and thus a burst of five:
+//!
+//! ```text
+//! clock  requests  paid_until  result
+//! 0 s    5         5 s         admitted
+//! 0 s    1         5 s         refused
+//! 2 s    2         7 s         admitted
+//! ```
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -32,7 +41,8 @@ struct Entry {
 
 impl Rates {
     pub fn admit(&self, id: Digest, per_second: u32) -> Result<(), ApiError> {
-        let (mut entries, now) = (self.lock(), Instant::now());
+        let mut entries = self.lock();
+        let now = Instant::now();
         let entry = entry(&mut entries, id, now);
         if entry.paid_until >= now + BURST {
             let message = format!("this client has exceeded its rate of {per_second} requests a second");
@@ -44,17 +54,23 @@ impl Rates {
 
     /// Counts further requests, even beyond a burst.
     pub fn charge(&self, id: Digest, per_second: u32, requests: u32) {
-        entry(&mut self.lock(), id, Instant::now()).paid_until += interval(per_second) * requests;
+        let mut entries = self.lock();
+        let entry = entry(&mut entries, id, Instant::now());
+        entry.paid_until += interval(per_second) * requests;
     }
 
     /// Returns the share that all the visitor's streams have.
     pub fn share(&self, id: Digest, new: impl FnOnce() -> Arc<Share>) -> Arc<Share> {
-        existing_or(&mut entry(&mut self.lock(), id, Instant::now()).share, new)
+        let mut entries = self.lock();
+        let entry = entry(&mut entries, id, Instant::now());
+        existing_or(&mut entry.share, new)
     }
 
     /// Returns the turns that all the visitor's requests have.
     pub fn turns(&self, id: Digest, per_second: u32) -> Arc<Semaphore> {
-        existing_or(&mut entry(&mut self.lock(), id, Instant::now()).turns, || turns::for_rate(per_second))
+        let mut entries = self.lock();
+        let entry = entry(&mut entries, id, Instant::now());
+        existing_or(&mut entry.turns, || turns::for_rate(per_second))
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Digest, Entry>> {
@@ -62,10 +78,13 @@ impl Rates {
     }
 }
 
+/// Returns a visitor's entry, which may be new. A full map first drops the entries that say nothing.
 fn entry(entries: &mut HashMap<Digest, Entry>, id: Digest, now: Instant) -> &mut Entry {
     if entries.len() == entries.capacity() {
-        entries
-            .retain(|_, entry| entry.paid_until > now || entry.share.strong_count() + entry.turns.strong_count() > 0);
+        entries.retain(|_, entry| {
+            let is_in_use = entry.share.strong_count() > 0 || entry.turns.strong_count() > 0;
+            entry.paid_until > now || is_in_use
+        });
         // The next sweep is then as many new visitors away as this one has kept.
         entries.reserve(entries.len().max(64));
     }
@@ -85,7 +104,11 @@ fn interval(per_second: u32) -> Duration {
 /// Returns the network of an entry of `X-Forwarded-For`. Some proxies add the port.
 pub(super) fn network(text: &str) -> Option<IpAddr> {
     let text = text.trim();
-    text.parse().or_else(|_| text.parse().map(|address: SocketAddr| address.ip())).ok().map(network_of)
+    let address = match text.parse::<IpAddr>() {
+        Ok(address) => address,
+        Err(_) => text.parse::<SocketAddr>().ok()?.ip(),
+    };
+    Some(network_of(address))
 }
 
 /// Returns the part of an address that its holder cannot change. A host with IPv6 chooses the second half.

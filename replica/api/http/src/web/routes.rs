@@ -45,7 +45,8 @@ async fn require(backend: &Backend, check: impl Fn(&Openings) -> Result<(), ApiE
     if check(&backend.known_openings()).is_ok() {
         return Ok(());
     }
-    check(&*backend.current_openings(timeout_of(0)).await.map_err(ApiError::of_query)?)
+    let current = backend.current_openings(timeout_of(0)).await.map_err(ApiError::of_query)?;
+    check(&current)
 }
 
 /// Returns the call for a request to a webhook. It has only the declared headers, because all of it enters the log.
@@ -53,14 +54,19 @@ pub(crate) async fn webhook(backend: &Backend, segment: &str, request: &Parts, b
     let name = named::name(segment)?;
     let openings = backend.current_openings(timeout_of(0)).await.map_err(ApiError::of_query)?;
     let declared = openings.get(Kind::Call, &name).and_then(|opening| opening.webhook.as_ref());
-    let missing = || ApiError::new(StatusCode::NOT_FOUND, "not_found", "the state machine has no such webhook");
-    let headers = declared.ok_or_else(missing)?.iter().filter_map(|name| {
+    let Some(declared) = declared else {
+        return Err(ApiError::new(StatusCode::NOT_FOUND, "not_found", "the state machine has no such webhook"));
+    };
+
+    let mut headers = serde_json::Map::new();
+    for header in declared.iter() {
         let values: Vec<_> =
-            request.headers.get_all(name).iter().map(|it| String::from_utf8_lossy(it.as_bytes())).collect();
-        (!values.is_empty()).then(|| (name.clone(), Value::from(values.join(", "))))
-    });
-    let mut call =
-        json!({ "headers": Value::Object(headers.collect()), "query": request.uri.query().unwrap_or_default() });
+            request.headers.get_all(header).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
+        if !values.is_empty() {
+            headers.insert(header.clone(), Value::from(values.join(", ")));
+        }
+    }
+    let mut call = json!({ "headers": Value::Object(headers), "query": request.uri.query().unwrap_or_default() });
     insert_bytes(&mut call, "body", body);
     Ok(Value::from_iter([(name.into_owned(), call)]).to_string().into())
 }

@@ -36,15 +36,17 @@ pub(crate) struct Turn(Option<OwnedSemaphorePermit>);
 
 impl Turn {
     pub(super) async fn take(turns: Arc<Semaphore>) -> Result<Self, ApiError> {
-        let permit = timeout(WAIT_MAX, turns.acquire_owned()).await.ok().and_then(Result::ok);
-        let message = "earlier requests of this client are slow, or have made the state machine trap";
-        let refusal = || ApiError::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message);
-        permit.map(|permit| Turn(Some(permit))).ok_or_else(refusal)
+        let Ok(Ok(permit)) = timeout(WAIT_MAX, turns.acquire_owned()).await else {
+            let message = "earlier requests of this client are slow, or have made the state machine trap";
+            return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message));
+        };
+        Ok(Turn(Some(permit)))
     }
 
     /// Gives the turn back, at once unless the request has failed in a costly way.
     pub fn end(mut self, error: Option<&CallError>) {
         if !error.is_some_and(is_costly) {
+            // This releases the permit, and leaves nothing for `drop` to keep.
             self.0 = None;
         }
     }
