@@ -10,15 +10,16 @@ use crate::report::{Cause, Mismatch, Origin, Subject, Value};
 /// calls started from the same state.
 pub(crate) fn calls(expected: &Call, actual: &Call) -> Vec<Mismatch> {
     let reply = Mismatch::between(Subject::Reply, Value::from(&expected.result), Value::from(&actual.result));
-    let (expected, actual) = (&expected.effects, &actual.effects);
-    let [event, message, _, timer, backfill] = beside_keys(expected, actual);
+    let expected = &expected.effects;
+    let actual = &actual.effects;
+    let [event, message, _, timer, backfill] = effects_except_keys(expected, actual);
     // Here, the ids of messages must agree too.
-    let deadline = lists(Subject::Deadline, [expected, actual].map(|it| deadlines(&[it])), PartialEq::eq);
+    let deadline = lists(Subject::Deadline, [deadlines(&[expected]), deadlines(&[actual])], PartialEq::eq);
     [reply, writes(expected, actual), event, message, deadline, timer, backfill].into_iter().flatten().collect()
 }
 
 /// Returns the first event, message, deadline, timer or schedule, and backfill that differ.
-pub(crate) fn beside_keys(expected: &Effects, actual: &Effects) -> [Option<Mismatch>; 5] {
+pub(crate) fn effects_except_keys(expected: &Effects, actual: &Effects) -> [Option<Mismatch>; 5] {
     let [event, message, deadline] = outputs(&[expected], &[actual]);
     [
         event,
@@ -33,9 +34,12 @@ pub(crate) fn beside_keys(expected: &Effects, actual: &Effects) -> [Option<Misma
 pub(crate) fn writes(expected: &Effects, actual: &Effects) -> Option<Mismatch> {
     let mismatches = expected.writes.iter().chain(&actual.writes).filter_map(|(key, write)| {
         // A call that did not write the key left the value that the other call replaced.
-        let value =
-            |effects: &Effects| Value::of_key(effects.writes.get(key).map_or(&write.before, |own| &own.after).as_ref());
-        Some((key, Mismatch::between(Subject::Key(key.clone()), value(expected), value(actual))?))
+        let value_after = |effects: &Effects| match effects.writes.get(key) {
+            Some(own) => Value::of_key(own.after.as_ref()),
+            None => Value::of_key(write.before.as_ref()),
+        };
+        let mismatch = Mismatch::between(Subject::Key(key.clone()), value_after(expected), value_after(actual))?;
+        Some((key, mismatch))
     });
     mismatches.min_by_key(|(key, _)| *key).map(|(_, mismatch)| mismatch)
 }
@@ -73,11 +77,15 @@ fn backfills(expected: &Effects, actual: &Effects) -> Option<Mismatch> {
 /// count, because one further message changes all later ones.
 pub(crate) fn outputs(expected: &[&Effects], actual: &[&Effects]) -> [Option<Mismatch>; 3] {
     let events = |calls: &[&Effects]| {
-        calls.iter().flat_map(|it| it.events.clone()).map(|(topic, payload)| Value::Event { topic, payload }).collect()
+        let events = calls.iter().flat_map(|effects| effects.events.clone());
+        events.map(|(topic, payload)| Value::Event { topic, payload }).collect()
     };
-    let messages = |calls: &[&Effects]| calls.iter().flat_map(|it| it.messages.clone()).map(Value::Message).collect();
-    let has_same_delay =
-        |a: &Value, b: &Value| matches!((a, b), (Value::Deadline(_, a), Value::Deadline(_, b)) if a == b);
+    let messages =
+        |calls: &[&Effects]| calls.iter().flat_map(|effects| effects.messages.clone()).map(Value::Message).collect();
+    let has_same_delay = |expected: &Value, actual: &Value| match (expected, actual) {
+        (Value::Deadline(_, expected_delay), Value::Deadline(_, actual_delay)) => expected_delay == actual_delay,
+        _ => false,
+    };
     [
         lists(Subject::Event, [expected, actual].map(events), PartialEq::eq),
         lists(Subject::Message, [expected, actual].map(messages), PartialEq::eq),
@@ -86,15 +94,19 @@ pub(crate) fn outputs(expected: &[&Effects], actual: &[&Effects]) -> [Option<Mis
 }
 
 fn deadlines(calls: &[&Effects]) -> Vec<Value> {
-    calls.iter().flat_map(|it| &it.deadlines).map(|&(id, delay_ms)| Value::Deadline(id, delay_ms)).collect()
+    calls.iter().flat_map(|effects| &effects.deadlines).map(|&(id, delay_ms)| Value::Deadline(id, delay_ms)).collect()
 }
 
+/// Returns the first position at which two lists differ, or at which only one of them has an item.
 fn lists(
     subject: fn(usize) -> Subject,
     [expected, actual]: [Vec<Value>; 2],
     is_same: fn(&Value, &Value) -> bool,
 ) -> Option<Mismatch> {
-    let differs = |index: &usize| expected.get(*index).zip(actual.get(*index)).is_none_or(|(a, b)| !is_same(a, b));
+    let differs = |index: &usize| match (expected.get(*index), actual.get(*index)) {
+        (Some(expected), Some(actual)) => !is_same(expected, actual),
+        _ => true,
+    };
     let index = (0..expected.len().max(actual.len())).find(differs)?;
     let value = |list: &[Value]| list.get(index).cloned().unwrap_or(Value::Absent);
     Some(Mismatch::new(subject(index + 1), value(&expected), value(&actual)))
@@ -110,10 +122,14 @@ pub(crate) fn keys<'a>(expected: &'a Store, actual: &'a Store) -> impl Iterator<
     let mut entries = [expected, actual].map(|store| store.iter().peekable());
     std::iter::from_fn(move || {
         loop {
+            // This merges the two stores: it takes the least key from each one that has it.
             let key = entries.iter_mut().filter_map(|entries| Some(&*entries.peek()?.0)).min()?.to_vec();
             let values = entries.each_mut().map(|entries| entries.next_if(|entry| entry.0 == key).map(|entry| entry.1));
             if values[0] != values[1] {
-                let [expected, actual] = values.map(|value| Value::of_key(value.map(|it| it.to_bytes()).as_ref()));
+                let [expected, actual] = values.map(|value| {
+                    let bytes = value.map(|stored| stored.to_bytes());
+                    Value::of_key(bytes.as_ref())
+                });
                 return Some(Mismatch::new(Subject::Key(key.into()), expected, actual));
             }
         }

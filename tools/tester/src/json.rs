@@ -45,11 +45,10 @@ impl Report {
 }
 
 fn sent(sent: &Sent) -> Json {
-    let (call, message) = (origin(&sent.origin), message(&sent.message));
     json!({
         "id": sent.id,
-        "call": call,
-        "message": message,
+        "call": origin(&sent.origin),
+        "message": message(&sent.message),
         "deadlineMs": sent.deadline_ms,
         "answerLine": sent.answer_line,
         "answer": sent.answer.as_ref().map(answer),
@@ -129,7 +128,8 @@ fn change(change: &Change) -> Json {
 }
 
 fn origin(origin: &Origin) -> Json {
-    let (line, text) = (origin.line, bytes(&origin.text));
+    let line = origin.line;
+    let text = bytes(&origin.text);
     let kind = origin.kind.name();
     match &origin.kind {
         CallKind::Request | CallKind::Query => json!({ "kind": kind, "line": line, "text": text }),

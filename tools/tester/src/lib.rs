@@ -137,8 +137,9 @@ pub fn test(
 ) -> Result<Report, Error> {
     std::thread::scope(|scope| {
         let builder = std::thread::Builder::new().name("tester".into()).stack_size(lockstep_machine::STACK_BYTES);
-        let thread = builder.spawn_scoped(scope, || run(machine, code, requests, options));
-        thread.map_err(|error| Error::Thread(error.to_string()))?.join().unwrap_or_else(|panic| resume_unwind(panic))
+        let spawned = builder.spawn_scoped(scope, || run(machine, code, requests, options));
+        let thread = spawned.map_err(|error| Error::Thread(error.to_string()))?;
+        thread.join().unwrap_or_else(|panic| resume_unwind(panic))
     })
 }
 
@@ -150,14 +151,17 @@ fn run(machine: Arc<dyn StateMachine>, code: &Code, requests: &Requests, options
             return Err(Error::UnknownDestination(line.number, destination.clone()));
         }
     }
+
     let probe = Probe::new(machine, options.log.clone());
     let mut blank = probe.sandbox();
     // Attempts are recorded from the start, because an upgrade would otherwise make every open message uncertain.
-    let needs_attempts = |line: &Line| matches!(&line.action, Action::Answer(it) if it.kind != AnswerKind::Final);
+    let needs_attempts =
+        |line: &Line| matches!(&line.action, Action::Answer(answer) if answer.kind != AnswerKind::Final);
     if probe.required_level(code)? >= FeatureLevel::ATTEMPTS || requests.lines().iter().any(needs_attempts) {
         blank.raise_level(FeatureLevel::ATTEMPTS);
     }
     let empty = reference::upload(&probe, blank.clone(), code, &options.declaration)?;
+
     let seeds = match options.seeds {
         Seeds::Auto => 1..=AUTO_SEEDS,
         Seeds::One(seed) => seed..=seed,
@@ -176,9 +180,11 @@ fn run(machine: Arc<dyn StateMachine>, code: &Code, requests: &Requests, options
             break;
         }
     }
+
+    let has_failed_migration = report.problems.iter().any(|problem| problem.origin.kind == CallKind::Migration);
     match &options.against {
         // Code that cannot start on an empty service has no replies to compare.
-        _ if report.problems.iter().any(|problem| problem.origin.kind == CallKind::Migration) => {}
+        _ if has_failed_migration => {}
         Some(old) if old.id == code.id => report.warn("the old code is the same as the new code".into()),
         Some(old) => upgrade::check(&probe, &blank, old, code, &options.declaration, requests, &mut report)?,
         None => {}

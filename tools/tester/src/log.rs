@@ -21,12 +21,19 @@ pub struct Log(Arc<Mutex<Logged>>);
 impl Log {
     /// Adds a message of the running call.
     pub fn message(&self, text: String) {
-        self.with(|logged| logged.messages.extend((logged.messages.len() < MESSAGES_MAX).then_some(text)));
+        self.with(|logged| {
+            if logged.messages.len() < MESSAGES_MAX {
+                logged.messages.push(text);
+            }
+        });
     }
 
     /// Adds the trap that has ended the running call.
     pub fn trap(&self, cause: String, stack: &[String]) {
-        self.with(|logged| (logged.cause, logged.stack) = (Some(cause), stack.to_vec()));
+        self.with(|logged| {
+            logged.cause = Some(cause);
+            logged.stack = stack.to_vec();
+        });
     }
 
     pub(crate) fn take(&self) -> Logged {

@@ -31,7 +31,10 @@ pub(crate) struct Request {
 /// Returns the failure of a visitor's request to a closed route. The executor does not pass such a request on, so the
 /// probe cannot record it.
 pub(crate) fn refusal(sandbox: &Sandbox, caller: &Caller, kind: Kind, body: &[u8]) -> Option<Failure> {
-    caller.role().is_visitor().then(|| sandbox.executor().view().openings().admit(caller, kind, body).err())?
+    if !caller.role().is_visitor() {
+        return None;
+    }
+    sandbox.executor().view().openings().admit(caller, kind, body).err()
 }
 
 /// One execution of a call.
@@ -105,16 +108,19 @@ impl Effects {
     fn of(transaction: &Transaction) -> Self {
         let mut writes = BTreeMap::new();
         for (key, before) in transaction.written() {
-            let write = || {
-                let [before, after] = [before, transaction.store().get(key)].map(|value| Some(value?.to_bytes()));
-                Write { before, after }
+            let write = || Write {
+                before: before.map(|value| value.to_bytes()),
+                after: transaction.store().get(key).map(|value| value.to_bytes()),
             };
+            // Only the first write of a key has the value from before the call.
             writes.entry(Bytes::copy_from_slice(key)).or_insert_with(write);
         }
         writes.retain(|_, write| write.before != write.after);
-        let schedules = transaction.schedules().iter();
-        let schedules =
-            schedules.map(|(name, new)| (name.clone().into(), new.as_ref().map(|it| it.texts().map(String::from))));
+
+        let schedules = transaction.schedules().iter().map(|(name, new)| {
+            let cron_and_zone = new.as_ref().map(|schedule| schedule.texts().map(String::from));
+            (name.clone().into(), cron_and_zone)
+        });
         Effects {
             writes,
             schedules: schedules.collect(),
@@ -156,14 +162,14 @@ impl Mode {
 
     /// Returns the context that the machine gets for the next call.
     fn context(&mut self, kind: &CallKind, context: &Context) -> Context {
-        let shift = u64::from(self.as_if_upgraded);
+        let shift = if self.as_if_upgraded { 1 } else { 0 };
         let sequence = match (kind, &mut self.backfill_calls) {
             (CallKind::Backfill(..), Some(calls)) => {
                 *calls += 1;
                 BACKFILL_SEQUENCE + *calls
             }
             _ if self.has_own_numbers => OWN_SEQUENCE + context.sequence,
-            (_, calls) => context.sequence + shift - calls.unwrap_or(0),
+            (_, backfill_calls) => context.sequence + shift - backfill_calls.unwrap_or(0),
         };
         Context { sequence, version: context.version + shift, ..*context }
     }
@@ -190,8 +196,9 @@ struct Recording {
 }
 
 impl Recording {
+    /// Returns the next expected context for a call of this kind, or else the mode's version of its `own` one.
     fn context(&mut self, kind: &CallKind, own: &Context) -> Context {
-        match self.expected.get_mut(&unnarrowed(kind)).and_then(VecDeque::pop_front) {
+        match self.expected.get_mut(&expectation_key(kind)).and_then(VecDeque::pop_front) {
             Some(recorded) => Context { version: own.version, level: own.level, ..recorded },
             None => self.mode.context(kind, own),
         }
@@ -199,7 +206,7 @@ impl Recording {
 }
 
 /// Makes all repairs alike, because the timers to which one applies depend on the state.
-fn unnarrowed(kind: &CallKind) -> CallKind {
+fn expectation_key(kind: &CallKind) -> CallKind {
     match kind {
         CallKind::Repair(_) => CallKind::Repair(Box::new(Repair::RetryTimers(Vec::new()))),
         kind => kind.clone(),
@@ -226,7 +233,10 @@ impl Probe {
 
     pub fn required_level(&self, code: &Code) -> Result<FeatureLevel, Unavailable> {
         let known = self.recording().levels.get(&code.id).copied();
-        let level = known.map_or_else(|| self.machine.instantiate(Some(code)).map(|it| it.required_level()), Ok)?;
+        let level = match known {
+            Some(level) => level,
+            None => self.machine.instantiate(Some(code))?.required_level(),
+        };
         self.recording().levels.insert(code.id, level);
         Ok(level)
     }
@@ -236,9 +246,9 @@ impl Probe {
     pub fn expect(&self, contexts: Vec<(CallKind, Context)>) {
         let expected = &mut self.recording().expected;
         expected.clear();
-        contexts
-            .into_iter()
-            .for_each(|(kind, context)| expected.entry(unnarrowed(&kind)).or_default().push_back(context));
+        for (kind, context) in contexts {
+            expected.entry(expectation_key(&kind)).or_default().push_back(context);
+        }
     }
 
     /// Passes these answers to the handler, whatever the executor has for their messages. It forgets the earlier ones.
@@ -255,13 +265,15 @@ impl Probe {
     /// Serves queries from one reader, as a replica does for queries at the same height.
     pub fn queries(&self, sandbox: &Sandbox, queries: &[&Request]) -> Result<Vec<Call>, Unavailable> {
         let mut reader = sandbox.executor().reader()?;
-        let serve = |query: &&Request| {
+        let mut results = Vec::new();
+        for query in queries {
             reader.set_caller(&query.caller);
-            reader.query(&query.body)
-        };
-        let results: Vec<_> = queries.iter().map(serve).collect();
+            results.push(reader.query(&query.body));
+        }
         let mut calls = self.take_calls()?;
-        calls.iter_mut().zip(results).for_each(|(call, result)| call.settle(result));
+        for (call, result) in calls.iter_mut().zip(results) {
+            call.settle(result);
+        }
         Ok(calls)
     }
 
@@ -269,7 +281,10 @@ impl Probe {
     pub fn take_calls(&self) -> Result<Vec<Call>, Unavailable> {
         let mut recording = self.recording();
         let calls = std::mem::take(&mut recording.calls);
-        recording.unavailable.take().map_or(Ok(calls), Err)
+        match recording.unavailable.take() {
+            Some(unavailable) => Err(unavailable),
+            None => Ok(calls),
+        }
     }
 
     fn recording(&self) -> MutexGuard<'_, Recording> {
@@ -279,8 +294,11 @@ impl Probe {
 
 impl StateMachine for Probe {
     fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
-        let level = code.map_or(Ok(FeatureLevel::BASE), |code| self.required_level(code))?;
-        Ok(Box::new(Probed {
+        let level = match code {
+            Some(code) => self.required_level(code)?,
+            None => FeatureLevel::BASE,
+        };
+        Ok(Box::new(ProbedInstance {
             probe: self.clone(),
             code: code.cloned(),
             level,
@@ -308,7 +326,7 @@ impl StateMachine for Probe {
 
 /// An instance that is created at its first call. In a test, it reports no steps to the executor: they vary with the
 /// age of an instance, so a block's budget would cut off different calls than in the reference run.
-struct Probed {
+struct ProbedInstance {
     probe: Probe,
     code: Option<Code>,
     level: FeatureLevel,
@@ -321,7 +339,8 @@ struct Probed {
 /// The result of a call, its effects and their size.
 type Executed = (Result<Bytes, Failure>, Effects, usize);
 
-impl Probed {
+impl ProbedInstance {
+    /// Runs `call` on the machine's instance, and adds it to the recording.
     fn record(
         &mut self,
         kind: CallKind,
@@ -331,22 +350,29 @@ impl Probed {
     ) -> Result<Bytes, Failure> {
         let context = self.probe.recording().context(&kind, context);
         if self.probe.mode().isolated {
-            (self.instance, self.calls) = (None, 0);
+            self.instance = None;
+            self.calls = 0;
         }
-        let instance = match self.instance.take().map_or_else(|| self.probe.machine.instantiate(self.code.as_ref()), Ok)
-        {
+        let instance = match self.instance.take() {
+            Some(instance) => Ok(instance),
+            None => self.probe.machine.instantiate(self.code.as_ref()),
+        };
+        let instance = match instance {
             Ok(instance) => self.instance.insert(instance),
             Err(unavailable) => {
+                // A call cannot return this error, so `take_calls` reports it after the block.
                 self.probe.recording().unavailable = Some(unavailable);
                 return Err(FailureCode::NoCode.into());
             }
         };
+
         instance.set_caller(&self.caller);
-        let before = instance.steps();
-        let (result, effects, written) = call(&mut **instance, &context);
-        let steps = instance.steps().saturating_sub(before);
+        let steps_before = instance.steps();
+        let (result, effects, written_bytes) = call(&mut **instance, &context);
+        let steps = instance.steps().saturating_sub(steps_before);
+
         let (Ok(output) | Err(Failure { detail: output, .. })) = &result;
-        let bytes = written + output.len();
+        let bytes = written_bytes + output.len();
         let has_client = matches!(kind, CallKind::Request | CallKind::Query | CallKind::Repair(_));
         self.probe.recording().calls.push(Call {
             kind,
@@ -374,12 +400,13 @@ impl Probed {
         call: impl FnOnce(&mut dyn Instance, &Context, &mut Transaction) -> Result<Bytes, Failure>,
     ) -> Result<Bytes, Failure> {
         self.record(kind, input, context, |instance, context| {
-            (call(instance, context, transaction), Effects::of(transaction), transaction.bytes())
+            let result = call(instance, context, transaction);
+            (result, Effects::of(transaction), transaction.bytes())
         })
     }
 }
 
-impl Instance for Probed {
+impl Instance for ProbedInstance {
     fn is_application(&self) -> bool {
         self.level >= FeatureLevel::APPLICATIONS
     }
@@ -445,7 +472,10 @@ impl Instance for Probed {
     }
 
     fn steps(&self) -> u64 {
-        self.instance.as_ref().filter(|_| self.reports_steps).map_or(0, |instance| instance.steps())
+        match &self.instance {
+            Some(instance) if self.reports_steps => instance.steps(),
+            _ => 0,
+        }
     }
 
     fn backfill(
@@ -463,7 +493,8 @@ impl Instance for Probed {
     }
 
     fn check_limits(&mut self, context: &Context) -> Result<(), FailureCode> {
-        self.probe.machine.instantiate(self.code.as_ref()).map_or(Ok(()), |mut it| it.check_limits(context))
+        let Ok(mut instance) = self.probe.machine.instantiate(self.code.as_ref()) else { return Ok(()) };
+        instance.check_limits(context)
     }
 
     fn describe(&mut self, context: &Context, store: &Store) -> Result<Bytes, Failure> {

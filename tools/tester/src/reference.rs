@@ -19,7 +19,8 @@ const DEADLINES_PER_WAIT: usize = 1_000;
 
 /// Returns the command that ends a wait after [`Sandbox::skip_until_tick`], and fires the timers that are due.
 pub(crate) fn tick(milliseconds: u64) -> Bytes {
-    Command::Tick { elapsed: u64::from(milliseconds > 0) }.encode()
+    let elapsed = if milliseconds > 0 { 1 } else { 0 };
+    Command::Tick { elapsed }.encode()
 }
 
 /// An input to the service.
@@ -45,8 +46,9 @@ pub(crate) struct Entry<'a> {
 
 impl Entry<'_> {
     pub fn origin(&self, call: &Call) -> Origin {
-        let (line, text) = self.line.map(|line| (line.number, line.text.clone())).unzip();
-        Origin { kind: call.kind.clone(), line, text: text.unwrap_or_default() }
+        let line = self.line.map(|line| line.number);
+        let text = self.line.map(|line| line.text.clone()).unwrap_or_default();
+        Origin { kind: call.kind.clone(), line, text }
     }
 }
 
@@ -106,7 +108,8 @@ impl<'a> Reference<'a> {
 
     /// Returns the failure of the migration, if it failed.
     pub fn migration_failure(&self) -> Option<&Failure> {
-        self.calls().next().and_then(|(_, call)| call.result.as_ref().err())
+        let (_, migration) = self.calls().next()?;
+        migration.result.as_ref().err()
     }
 
     pub fn is_activated(&self) -> bool {
@@ -122,13 +125,15 @@ impl<'a> Reference<'a> {
         if !self.is_activated() {
             return Ok(());
         }
-        lines.iter().try_for_each(|line| match &line.action {
-            Action::Call(request) => self.send(probe, line, Kind::Call, request),
-            Action::Query(query) => self.send(probe, line, Kind::Query, query),
-            Action::Wait(milliseconds) => self.wait(probe, line, *milliseconds),
-            Action::Answer(answer) => self.answer(probe, line, answer),
-            Action::Upgrade | Action::Caller(_) => Ok(()),
-        })?;
+        for line in lines {
+            match &line.action {
+                Action::Call(request) => self.send(probe, line, Kind::Call, request)?,
+                Action::Query(query) => self.send(probe, line, Kind::Query, query)?,
+                Action::Wait(milliseconds) => self.wait(probe, line, *milliseconds)?,
+                Action::Answer(answer) => self.answer(probe, line, answer)?,
+                Action::Upgrade | Action::Caller(_) => {}
+            }
+        }
         self.mode = probe.mode();
         Ok(())
     }
@@ -141,19 +146,17 @@ impl<'a> Reference<'a> {
         }
         // Below that level, a leader leaves the caller out too.
         let has_callers = self.end.executor().feature_level() >= FeatureLevel::CALLERS;
-        let request =
-            Request { caller: if has_callers { line.caller.clone() } else { Caller::ANONYMOUS }, body: body.clone() };
-        self.execute(
-            probe,
-            Some(line),
-            if kind == Kind::Call { Input::Request(request) } else { Input::Query(request) },
-        )
+        let caller = if has_callers { line.caller.clone() } else { Caller::ANONYMOUS };
+        let request = Request { caller, body: body.clone() };
+        let input = if kind == Kind::Call { Input::Request(request) } else { Input::Query(request) };
+        self.execute(probe, Some(line), input)
     }
 
     /// Answers a message. Finding none is no error, because another seed or the other version may send it.
     fn answer(&mut self, probe: &Probe, line: &'a Line, answer: &Answer) -> Result<(), Error> {
-        let is_meant =
-            |it: &Message| it.destination == answer.destination && answer.id.is_none_or(|id| id == it.key.id);
+        let is_meant = |message: &Message| {
+            message.destination == answer.destination && answer.id.is_none_or(|id| id == message.key.id)
+        };
         let mut messages = self.end.ready_messages().into_iter().filter(is_meant);
         let Some(report) = messages.find_map(|message| worker::report(&self.end, &message, answer)) else {
             self.warnings.push(format!("line {} answers nothing, because no such message is ready", line.number));
@@ -175,7 +178,9 @@ impl<'a> Reference<'a> {
                 ));
                 step = remaining;
             }
-            deadlines += usize::from(step > 0);
+            if step > 0 {
+                deadlines += 1;
+            }
             remaining -= step;
             self.execute(probe, Some(line), Input::Tick(step))?;
         }
@@ -187,7 +192,8 @@ impl<'a> Reference<'a> {
         let calls = match &input {
             Input::Activate(command) => probe.block(sandbox, &[command.encode()])?.0,
             Input::Request(Request { caller, body }) => {
-                probe.block(sandbox, &[caller.wrap(Command::Plain { body: body.clone() }.encode())])?.0
+                let command = Command::Plain { body: body.clone() }.encode();
+                probe.block(sandbox, &[caller.wrap(command)])?.0
             }
             Input::Answer(command) => probe.block(sandbox, std::slice::from_ref(command))?.0,
             Input::Query(query) => probe.queries(sandbox, &[query])?,

@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 use crate::probe::{Call, Mode, Probe, Request};
 use crate::reference::{Entry, Input, Reference};
 use crate::report::{CallKind, Cause, Difference, Mismatch, Origin, Subject, Totals, Value};
-use crate::schedule::{Block, Step, Style, schedule};
+use crate::schedule::{PlannedBlock, Step, Style, schedule};
 use crate::{Error, compare};
 
 /// The replicas of each seed. The first keeps each instance for as long as a real replica can. The second serves every
@@ -32,7 +32,9 @@ pub(crate) fn simulate(
     let mut differences = Vec::new();
     for style in STYLES {
         let replica = Replica { probe, reference, seed, sandbox: reference.start.clone(), totals };
-        differences.extend(replica.run(style, &mut random)?);
+        if let Some(difference) = replica.run(style, &mut random)? {
+            differences.push(difference);
+        }
     }
     // Among equals, the instance with the shortest history is the easiest to understand.
     Ok(differences.into_iter().min_by_key(|difference| match &difference.cause {
@@ -50,20 +52,27 @@ struct Replica<'a> {
 }
 
 impl Replica<'_> {
+    /// Executes a random schedule of the reference run's entries, and returns the first difference.
     fn run(mut self, style: Style, random: &mut Xoshiro256PlusPlus) -> Result<Option<Difference>, Error> {
         let first_caller = self.reference.entries.iter().find_map(|entry| match &entry.input {
             Input::Request(request) => Some(&request.caller),
             _ => None,
         });
         let owner = first_caller.unwrap_or(&Caller::ANONYMOUS);
-        let opened = self.sandbox.encoded_block(&[owner.wrap(Command::OpenSession { nonce: [0; 16] }.encode())]);
+        let open_session = owner.wrap(Command::OpenSession { nonce: [0; 16] }.encode());
+        let opened = self.sandbox.encoded_block(&[open_session]);
         let Outcome::SessionOpened { session } = opened.outcomes[0] else { unreachable!("opening cannot fail") };
         let steps = schedule(&self.reference.entries, style, session, owner, random);
+
+        // Each fault follows a number of steps, and is removed when it happens, so a replay does not repeat it.
         let mut pick = || (0..FAULTS).map(|_| random.random_range(1..=steps.len())).collect::<BTreeSet<usize>>();
-        let (mut snapshots, mut crashes) = (pick(), pick());
+        let mut snapshots = pick();
+        let mut crashes = pick();
         self.totals.replicas += 1;
 
-        let (mut next, mut snapshot) = (0, (0, self.sandbox.clone()));
+        let mut next = 0;
+        let mut snapshot = self.sandbox.clone();
+        let mut steps_in_snapshot = 0;
         while let Some(step) = steps.get(next) {
             let difference = match step {
                 Step::Block(block) => self.apply(block)?,
@@ -74,10 +83,12 @@ impl Replica<'_> {
             }
             next += 1;
             if snapshots.remove(&next) {
-                snapshot = (next, self.sandbox.clone());
+                snapshot = self.sandbox.clone();
+                steps_in_snapshot = next;
             }
             if crashes.remove(&next) {
-                (next, self.sandbox) = snapshot.clone();
+                self.sandbox = snapshot.clone();
+                next = steps_in_snapshot;
                 self.restart(next > 0)?;
             }
         }
@@ -94,15 +105,15 @@ impl Replica<'_> {
         Ok(())
     }
 
-    fn apply(&mut self, block: &Block) -> Result<Option<Difference>, Error> {
+    fn apply(&mut self, block: &PlannedBlock) -> Result<Option<Difference>, Error> {
         self.sandbox.skip_until_tick(block.wait);
         let (calls, outcomes) = self.probe.block(&mut self.sandbox, &block.commands)?;
         self.totals.blocks += 1;
         self.totals.retries += block.retries.len() as u64;
-        let difference = self.compare_calls(block.entries.iter().copied(), &calls);
-        let mut retries = block.retries.iter();
-        Ok(difference
-            .or_else(|| retries.find_map(|(position, entry)| self.compare_retry(*entry, &outcomes[*position]))))
+        if let Some(difference) = self.compare_calls(block.entries.iter().copied(), &calls) {
+            return Ok(Some(difference));
+        }
+        Ok(block.retries.iter().find_map(|(position, entry)| self.compare_retry(*entry, &outcomes[*position])))
     }
 
     fn read(&mut self, queries: &[(usize, Request)]) -> Result<Option<Difference>, Error> {
@@ -117,19 +128,22 @@ impl Replica<'_> {
         let expected: Vec<(&Entry<'_>, &Call)> =
             entries.flat_map(|entry| entry.calls.iter().map(move |call| (entry, call))).collect();
         self.totals.calls += calls.len() as u64;
-        expected.iter().enumerate().find_map(|(index, (entry, reference))| {
+
+        for (index, (entry, reference)) in expected.iter().enumerate() {
             let Some(call) = calls.get(index).filter(|call| call.kind == reference.kind) else {
                 let missing = Mismatch::new(Subject::Reply, Value::from(&reference.result), Value::Absent);
                 return Some(self.difference(entry.origin(reference), vec![missing], Cause::Lockstep));
             };
             let mismatches = compare::calls(reference, call);
             if mismatches.is_empty() {
-                return None;
+                continue;
             }
-            let earlier = expected[index.saturating_sub(call.earlier)..index].iter();
-            let cause = compare::cause(reference, call, earlier.map(|(entry, call)| entry.origin(call)).collect());
-            Some(self.difference(entry.origin(reference), mismatches, cause))
-        })
+            let in_same_instance = &expected[index.saturating_sub(call.earlier)..index];
+            let earlier = in_same_instance.iter().map(|(entry, call)| entry.origin(call)).collect();
+            let cause = compare::cause(reference, call, earlier);
+            return Some(self.difference(entry.origin(reference), mismatches, cause));
+        }
+        None
     }
 
     /// Checks that a retry got the outcome of the first attempt.

@@ -11,7 +11,7 @@ use lockstep_types::{CodeId, CodeLimits, Failure, FailureCode};
 use crate::probe::Call;
 use crate::reference::Reference;
 use crate::requests::{Action, Requests};
-use crate::text::{Shown, phase};
+use crate::text::{Excerpt, phase};
 
 /// The result of a test. `Display` renders it for a terminal, and [`Report::to_json`] for programs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -334,16 +334,26 @@ impl Report {
         let mut known: HashSet<_> = self.problems.iter().map(|problem| identity(&problem.origin)).collect();
         for (entry, call) in reference.calls() {
             let origin = entry.origin(call);
-            if let (Err(failure), false) = (&call.result, is_rejection(call)) {
-                if known.insert(identity(&origin)) {
-                    let (failure, stack) = (failure.clone(), call.logged.stack.clone());
+            if let Err(failure) = &call.result
+                && !is_rejection(call)
+            {
+                let is_new = known.insert(identity(&origin));
+                if is_new {
+                    let failure = failure.clone();
+                    let stack = call.logged.stack.clone();
                     self.problems.push(Problem { seed, after_upgrade, origin, failure, stack });
                 }
-            } else if origin.line.is_some() && call.steps > self.peak.as_ref().map_or(0, |peak| peak.steps) {
+                continue;
+            }
+            let peak_steps = self.peak.as_ref().map_or(0, |peak| peak.steps);
+            if origin.line.is_some() && call.steps > peak_steps {
                 self.peak = Some(Peak { origin, steps: call.steps });
             }
         }
-        reference.warnings.iter().for_each(|warning| self.warn(warning.clone()));
+
+        for warning in &reference.warnings {
+            self.warn(warning.clone());
+        }
         self.check_backfills(reference, after_upgrade);
         if seed == self.first_seed && !after_upgrade && reference.is_activated() {
             self.add_messages(reference);
@@ -374,48 +384,54 @@ impl Report {
         }
     }
 
+    /// Warns of each backfill that had no time to end.
     fn check_backfills(&mut self, reference: &Reference<'_>, after_upgrade: bool) {
-        for backfill in reference.end.executor().view().outbox_status().backfills.iter().filter(|it| !it.is_failing) {
-            let (name, phase) = (&backfill.name, phase(after_upgrade));
+        let backfills = reference.end.executor().view().outbox_status().backfills;
+        for backfill in backfills.iter().filter(|backfill| !backfill.is_failing) {
+            let name = &backfill.name;
+            let phase = phase(after_upgrade);
             self.warn(format!("the backfill {name} did not end{phase}; add a line such as @wait 1s after its start"));
         }
     }
 
     /// Warns if the requests are unlikely to reach the code that could be wrong.
     fn check_coverage(&mut self, reference: &Reference<'_>) {
-        self.rejected = reference.calls().filter(|(_, call)| is_rejection(call)).count();
-        let succeeded = reference.calls().filter(|(_, call)| call.kind == CallKind::Request && call.result.is_ok());
-        let succeeded = succeeded.count();
-        let rejected = reference.calls().filter(|(_, call)| call.kind == CallKind::Request && is_rejection(call));
-        let rejections: Vec<&Failure> = rejected.filter_map(|(_, call)| call.result.as_ref().err()).collect();
-        if let Some(first) = rejections.first().filter(|_| succeeded == 0 && rejections.len() >= self.requests) {
+        let calls = || reference.calls().map(|(_, call)| call);
+        self.rejected = calls().filter(|call| is_rejection(call)).count();
+
+        let succeeded = calls().filter(|call| call.kind == CallKind::Request && call.result.is_ok()).count();
+        let rejected = calls().filter(|call| call.kind == CallKind::Request && is_rejection(call));
+        let rejections: Vec<&Failure> = rejected.filter_map(|call| call.result.as_ref().err()).collect();
+        let rejects_all = succeeded == 0 && rejections.len() >= self.requests;
+        if rejects_all && let Some(first) = rejections.first() {
             self.warn(format!(
                 "the machine rejected every request, so the test checked no write; correct the requests file (the \
                  first error was: {})",
-                Shown::new(&first.detail)
+                Excerpt::new(&first.detail)
             ));
         } else if succeeded < 2 {
             self.warn("fewer than two requests succeeded, which is too few to find state in a global variable".into());
         }
+
         if let Some(first) = self.messages.first()
             && self.messages.iter().all(|sent| sent.answer_line.is_none())
         {
             let name = &first.message.destination;
             self.warn(format!("the machine sent messages, but got no answer; add a line such as @answer {name} 200"));
         }
-        // Backfills and failed answers have timers too, so the service's count would not do.
-        let timers: HashMap<_, _> = reference.calls().flat_map(|(_, call)| &call.effects.timers).collect();
-        if timers.values().any(|delay| delay.is_some())
-            && !reference.calls().any(|(_, call)| matches!(call.kind, CallKind::Timer(_)))
-        {
+
+        // Backfills and failed answers have timers too, so the service's count would not do. Each map keeps the last
+        // change of each name.
+        let timers: HashMap<_, _> = calls().flat_map(|call| &call.effects.timers).collect();
+        let has_timers = timers.values().any(|delay| delay.is_some());
+        let has_fired = calls().any(|call| matches!(call.kind, CallKind::Timer(_)));
+        if has_timers && !has_fired {
             self.warn("the machine set timers, but none fired; add a line such as @wait 1h".into());
         }
-        let schedules: HashMap<_, _> = reference.calls().flat_map(|(_, call)| &call.effects.schedules).collect();
-        if schedules.values().any(|times| times.is_some())
-            && !reference
-                .calls()
-                .any(|(_, call)| matches!(&call.kind, CallKind::Timer(name) if schedules.contains_key(name)))
-        {
+        let schedules: HashMap<_, _> = calls().flat_map(|call| &call.effects.schedules).collect();
+        let has_schedules = schedules.values().any(|times| times.is_some());
+        let has_run = calls().any(|call| matches!(&call.kind, CallKind::Timer(name) if schedules.contains_key(name)));
+        if has_schedules && !has_run {
             self.warn("the machine set schedules, but none ran; add a line such as @wait 1d".into());
         }
     }
@@ -440,7 +456,7 @@ impl Mismatch {
 
     /// Returns a mismatch if the values differ.
     pub(crate) fn between(subject: Subject, expected: Value, actual: Value) -> Option<Self> {
-        (expected != actual).then_some(Mismatch { subject, expected, actual })
+        if expected == actual { None } else { Some(Mismatch { subject, expected, actual }) }
     }
 }
 
@@ -452,6 +468,9 @@ impl Value {
 
 impl From<&Result<Bytes, Failure>> for Value {
     fn from(result: &Result<Bytes, Failure>) -> Self {
-        result.clone().map_or_else(Value::Failure, Value::Bytes)
+        match result {
+            Ok(reply) => Value::Bytes(reply.clone()),
+            Err(failure) => Value::Failure(failure.clone()),
+        }
     }
 }

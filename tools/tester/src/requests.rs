@@ -11,7 +11,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
-use crate::text::Shown;
+use crate::text::Excerpt;
 
 /// The issuer of a user whose `@caller` names none. `lockstep token` has the same one.
 pub const TEST_ISSUER: &str = "urn:lockstep:test";
@@ -102,7 +102,8 @@ impl Requests {
     /// A line is invalid, or the file has neither a request nor a query.
     pub fn parse(file: &[u8]) -> Result<Requests, ParseError> {
         let mut lines: Vec<Line> = Vec::new();
-        let (text, mut caller) = (decode(file)?, Caller::ANONYMOUS);
+        let text = decode(file)?;
+        let mut caller = Caller::ANONYMOUS;
         for (number, text) in (1..).zip(split_lines(&text)) {
             // Files that were concatenated have a byte order mark on later lines too.
             let text = text.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}');
@@ -129,10 +130,12 @@ impl Requests {
             }
             lines.push(Line { number, text: Bytes::copy_from_slice(text.as_bytes()), action, caller: caller.clone() });
         }
-        match lines.iter().any(|line| matches!(line.action, Action::Call(_) | Action::Query(_))) {
-            true => Ok(Requests { lines }),
-            false => Err(ParseError { line: None, message: "the file has no requests; write one on each line".into() }),
+
+        let has_requests = lines.iter().any(|line| matches!(line.action, Action::Call(_) | Action::Query(_)));
+        if !has_requests {
+            return Err(ParseError { line: None, message: "the file has no requests; write one on each line".into() });
         }
+        Ok(Requests { lines })
     }
 
     /// Returns the lines in order.
@@ -203,7 +206,7 @@ fn parse_line(text: &str) -> Result<Action, String> {
         _ => Err(format!(
             "unknown directive {}; use @call, @query, @call-hex, @query-hex, @caller, @answer, @header, @fail, \
              @fail-unsent, @lose, @wait or @upgrade",
-            Shown::new(directive.as_bytes())
+            Excerpt::new(directive.as_bytes())
         )),
     }
 }
@@ -215,10 +218,17 @@ fn first_word(text: &str) -> (&str, &str) {
 
 fn parse_caller(text: &str) -> Result<Caller, String> {
     let (role, name) = first_word(text);
+    if role == "user" {
+        return parse_user(name);
+    }
+    if text == "guest" {
+        return Ok(Caller::GUEST);
+    }
+    if name.len() > Caller::NAME_BYTES_MAX {
+        return Err(format!("a name has at most {} bytes", Caller::NAME_BYTES_MAX));
+    }
     match CallerRole::OF_CLIENTS.into_iter().find(|known| known.name() == role) {
-        _ if role == "user" => parse_user(name),
-        _ if text == "guest" => Ok(Caller::GUEST),
-        _ if name.len() > Caller::NAME_BYTES_MAX => Err(format!("a name has at most {} bytes", Caller::NAME_BYTES_MAX)),
+        // An anonymous caller must have no name, and any other must have one.
         Some(role) if name.is_empty() == (role == CallerRole::Anonymous) => Ok(Caller::new(name, role)),
         _ => Err(
             "@caller needs anonymous, guest, user and a subject, or the role read, write or admin and a name, as in \
@@ -253,7 +263,10 @@ fn parse_answer(
     result: impl Fn(&str) -> Result<Result<HttpResponse, String>, String>,
 ) -> Result<Action, String> {
     let (message, rest) = first_word(text);
-    let (destination, id) = message.split_once('/').map_or((message, None), |(name, id)| (name, Some(id)));
+    let (destination, id) = match message.split_once('/') {
+        Some((destination, id)) => (destination, Some(id)),
+        None => (message, None),
+    };
     match id.map(str::parse).transpose() {
         Ok(id) if is_name(destination) => {
             Ok(Action::Answer(Answer { destination: destination.into(), id, result: result(rest)?, kind }))
@@ -321,12 +334,18 @@ fn parse_hex(text: &str) -> Result<Vec<u8>, String> {
 /// order, which jiff refuses.
 fn parse_duration(text: &str) -> Result<u64, String> {
     const USAGE: &str = "@wait needs a whole number and one of the units ms, s, m, h and d, as in 30s or 1m30s";
-    let (mut rest, mut milliseconds) = (text, Some(0_u64));
+    let mut rest = text;
+    // An overflow makes this `None`. The loop goes on, so that an error in the syntax is reported first.
+    let mut milliseconds = Some(0_u64);
     loop {
-        let (number, tail) = rest.split_at(rest.find(|character: char| !character.is_ascii_digit()).ok_or(USAGE)?);
-        let (unit, tail) = tail.split_at(tail.find(|character: char| character.is_ascii_digit()).unwrap_or(tail.len()));
+        let number_end = rest.find(|character: char| !character.is_ascii_digit()).ok_or(USAGE)?;
+        let (number, tail) = rest.split_at(number_end);
+        if number.is_empty() {
+            return Err(USAGE.into());
+        }
+        let unit_end = tail.find(|character: char| character.is_ascii_digit()).unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(unit_end);
         let unit_ms = match unit.trim() {
-            _ if number.is_empty() => return Err(USAGE.into()),
             "ms" => 1,
             "s" => 1_000,
             "m" => 60_000,
@@ -334,7 +353,10 @@ fn parse_duration(text: &str) -> Result<u64, String> {
             "d" => DAY_MS,
             _ => return Err(USAGE.into()),
         };
-        milliseconds = milliseconds.and_then(|sum| number.parse::<u64>().ok()?.checked_mul(unit_ms)?.checked_add(sum));
+        milliseconds = milliseconds.and_then(|sum| {
+            let count: u64 = number.parse().ok()?;
+            count.checked_mul(unit_ms)?.checked_add(sum)
+        });
         rest = tail;
         if rest.is_empty() {
             break;

@@ -31,13 +31,14 @@ pub(crate) struct Style {
 /// A step of a schedule. The numbers are positions among the entries of the reference run.
 #[derive(Debug)]
 pub(crate) enum Step {
-    Block(Block),
+    Block(PlannedBlock),
     /// Queries that share an instance.
     Read(Vec<(usize, Request)>),
 }
 
+/// The commands of one block, and what they stand for.
 #[derive(Debug, Default)]
-pub(crate) struct Block {
+pub(crate) struct PlannedBlock {
     /// The milliseconds that pass before the block.
     pub wait: u64,
     /// The encoded commands.
@@ -51,7 +52,7 @@ pub(crate) struct Block {
     steps: u64,
 }
 
-impl Block {
+impl PlannedBlock {
     fn is_full(&self) -> bool {
         self.entries.len() >= BLOCK_CALLS_MAX
             || self.request_bytes >= BLOCK_REQUEST_BYTES
@@ -68,7 +69,7 @@ impl Block {
 struct Scheduler<'a> {
     random: &'a mut Xoshiro256PlusPlus,
     steps: Vec<Step>,
-    block: Block,
+    block: PlannedBlock,
     /// The requests of the open block that the client sends again in the next one.
     unanswered: Vec<(usize, Bytes)>,
     session: SessionId,
@@ -93,7 +94,7 @@ pub(crate) fn schedule(
     let mut scheduler = Scheduler {
         random,
         steps: Vec::new(),
-        block: Block::default(),
+        block: PlannedBlock::default(),
         unanswered: Vec::new(),
         session,
         owner,
@@ -150,12 +151,14 @@ impl Scheduler<'_> {
         }
     }
 
+    /// Sends a request in the session, with an idempotency key, or plainly. The first two may also get a retry.
     fn add_request(&mut self, index: usize, Request { caller, body }: Request) {
         // A large request has no room for a retry in a block.
         let is_small = body.len() < BLOCK_REQUEST_BYTES;
         self.block.request_bytes += body.len();
+        let fits_session = caller == *self.owner && self.sequence < self.acknowledged + SESSION_WINDOW;
         let command = match self.random.random_range(0..3) {
-            0 if is_small && caller == *self.owner && self.sequence < self.acknowledged + SESSION_WINDOW => {
+            0 if is_small && fits_session => {
                 self.sequence += 1;
                 let Scheduler { session, sequence, acknowledged, .. } = *self;
                 Command::Execute { session, sequence, acknowledged, body }
@@ -165,6 +168,7 @@ impl Scheduler<'_> {
         };
         let command = caller.wrap(command.encode());
         self.add_first_attempt(command.clone());
+        // The retry comes in the same block, in the next one, or not at all.
         match self.random.random_range(0..4) {
             0 => self.block.retry(index, command),
             1 => self.unanswered.push((index, command)),
@@ -182,7 +186,9 @@ impl Scheduler<'_> {
         if !block.commands.is_empty() {
             self.steps.push(Step::Block(block));
         }
-        self.acknowledged = std::mem::replace(&mut self.sequence_before, self.sequence);
+        // The next block can still repeat requests of this one, so only the earlier ones are acknowledged.
+        self.acknowledged = self.sequence_before;
+        self.sequence_before = self.sequence;
         for (entry, command) in self.unanswered.drain(..) {
             self.block.retry(entry, command);
         }

@@ -20,29 +20,30 @@ const CONTEXT_BYTES: usize = 40;
 const SHOWN_ITEMS: usize = 20;
 
 /// Displays part of a user's bytes on one line.
-pub(crate) struct Shown<'a> {
+pub(crate) struct Excerpt<'a> {
     bytes: &'a [u8],
     start: usize,
     length: usize,
 }
 
-impl<'a> Shown<'a> {
+impl<'a> Excerpt<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
-        Shown::up_to(bytes, SHOWN_BYTES)
+        Excerpt::up_to(bytes, SHOWN_BYTES)
     }
 
     pub fn up_to(bytes: &'a [u8], length: usize) -> Self {
-        Shown { bytes, start: 0, length }
+        Excerpt { bytes, start: 0, length }
     }
 }
 
-impl Display for Shown<'_> {
+impl Display for Excerpt<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Shown { bytes, start, length } = *self;
+        let Excerpt { bytes, start, length } = *self;
         if bytes.is_empty() {
             return f.write_str("(empty)");
         }
-        let (start, end) = (boundary(bytes, start), boundary(bytes, start + length));
+        let end = boundary(bytes, start + length);
+        let start = boundary(bytes, start);
         f.write_str(if start > 0 { "…" } else { "" })?;
         for chunk in bytes[start..end].utf8_chunks() {
             for character in chunk.valid().chars() {
@@ -62,6 +63,7 @@ impl Display for Shown<'_> {
 /// Moves a position back to the start of its UTF-8 character.
 fn boundary(bytes: &[u8], position: usize) -> usize {
     let position = position.min(bytes.len());
+    // A character has up to three continuation bytes, which start with the bits 10.
     let is_start = |index: &usize| bytes.get(*index).is_none_or(|byte| byte & 0xc0 != 0x80);
     (position.saturating_sub(3)..=position).rev().find(is_start).unwrap_or(position)
 }
@@ -79,12 +81,16 @@ impl Display for Report {
             writeln!(f, "\nThe machine sent {}:", count(self.messages.len(), "message", "messages"))?;
             list(f, &self.messages, sent)?;
         }
-        self.difference.iter().try_for_each(|found| difference(f, found))?;
+        if let Some(found) = &self.difference {
+            difference(f, found)?;
+        }
         if !self.problems.is_empty() {
             writeln!(f, "\n{} failed:", count(self.problems.len(), "call", "calls"))?;
             list(f, &self.problems, problem)?;
         }
-        self.upgrade.iter().try_for_each(|compared| upgrade(f, compared))?;
+        if let Some(compared) = &self.upgrade {
+            upgrade(f, compared)?;
+        }
         writeln!(f)?;
         list(f, &self.warnings, |f, warning| writeln!(f, "Warning: {warning}."))?;
         match self.passed() {
@@ -96,7 +102,8 @@ impl Display for Report {
 
 fn summary(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
     let Report { requests, queries, rejected, first_seed, seeds, totals, .. } = report;
-    let (requests, queries) = (count(*requests, "request", "requests"), count(*queries, "query", "queries"));
+    let requests = count(*requests, "request", "requests");
+    let queries = count(*queries, "query", "queries");
     writeln!(f, "Input:     {requests} and {queries}, of which the machine rejected {rejected}")?;
     match seeds {
         0 | 1 => writeln!(f, "Seed:      {first_seed}")?,
@@ -111,22 +118,26 @@ fn summary(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
         count(totals.crashes, "crash", "crashes"),
         totals.restores
     )?;
-    report.peak.iter().try_for_each(|peak| {
-        let (steps, limit) = (peak.steps, report.limits.steps);
+    if let Some(peak) = &report.peak {
+        let steps = peak.steps;
+        let limit = report.limits.steps;
         let percent = 100.0 * steps as f64 / limit as f64;
-        writeln!(f, "Steps:     at most {steps} of {limit} ({percent:.1}%), in {}", name(&peak.origin))
-    })
+        writeln!(f, "Steps:     at most {steps} of {limit} ({percent:.1}%), in {}", name(&peak.origin))?;
+    }
+    Ok(())
 }
 
 fn sent(f: &mut Formatter<'_>, Sent { id, origin, message, answer_line, deadline_ms, answer }: &Sent) -> fmt::Result {
     let line = answer_line.map_or("not answered".into(), |line| format!("answered on line {line}"));
     writeln!(f, "  {}/{id} from {}, {line}", message.destination, name(origin))?;
     let deadline = deadline_ms.map(|delay| format!(" [deadline: {delay} ms]")).unwrap_or_default();
-    writeln!(f, "    {}{deadline}", Shown::new(&message_text(message)))?;
-    match answer.as_ref().and_then(|answer| Some((delivery(answer)?, &answer.result))) {
-        Some((delivery, Err(reason))) => writeln!(f, "    {delivery}: {}", Shown::new(reason.as_bytes())),
-        Some((delivery, Ok(_))) => writeln!(f, "    {delivery}"),
-        None => Ok(()),
+    writeln!(f, "    {}{deadline}", Excerpt::new(&message_text(message)))?;
+
+    let Some(answer) = answer else { return Ok(()) };
+    let Some(delivery) = delivery(answer) else { return Ok(()) };
+    match &answer.result {
+        Ok(_) => writeln!(f, "    {delivery}"),
+        Err(reason) => writeln!(f, "    {delivery}: {}", Excerpt::new(reason.as_bytes())),
     }
 }
 
@@ -148,9 +159,11 @@ pub(crate) fn deadline(id: u64, delay_ms: Option<u64>) -> String {
 /// Returns all parts of a message but its destination, without escapes.
 pub(crate) fn message_text(Outgoing { request, order_key, tag, .. }: &Outgoing) -> Bytes {
     let words = [request.method.as_bytes(), request.path.as_bytes(), &request.body];
-    let mut text = Vec::from_iter(words.into_iter().filter(|word| !word.is_empty())).join(&b' ');
+    let words: Vec<_> = words.into_iter().filter(|word| !word.is_empty()).collect();
+    let mut text = words.join(&b' ');
     let labels = [("order key", &order_key[..]), ("tag", tag)].into_iter().filter(|(_, value)| !value.is_empty());
-    for (name, value) in labels.chain(request.headers.iter().map(|(name, value)| (&**name, value.as_bytes()))) {
+    let headers = request.headers.iter().map(|(name, value)| (&**name, value.as_bytes()));
+    for (name, value) in labels.chain(headers) {
         text.extend([b" [", name.as_bytes(), b": ", value, b"]"].concat());
     }
     text.into()
@@ -160,7 +173,7 @@ fn difference(f: &mut Formatter<'_>, difference: &Difference) -> fmt::Result {
     let Difference { seed, after_upgrade, origin, mismatches, cause } = difference;
     writeln!(f, "\nA replica differs from the reference run in {}{}:", name(origin), phase(*after_upgrade))?;
     if origin.line.is_some() {
-        writeln!(f, "  {}", Shown::new(&origin.text))?;
+        writeln!(f, "  {}", Excerpt::new(&origin.text))?;
     }
     mismatches.iter().try_for_each(|found| mismatch(f, found, ["reference:", "replica:"]))?;
     writeln!(f, "Likely cause: {}", explanation(cause))?;
@@ -190,12 +203,14 @@ fn problem(f: &mut Formatter<'_>, problem: &Problem) -> fmt::Result {
     let Problem { seed, after_upgrade, origin, failure, stack: frames } = problem;
     write!(f, "  {}{} (--seed {seed})", name(origin), phase(*after_upgrade))?;
     if origin.line.is_some() {
-        write!(f, ": {}", Shown::new(&origin.text))?;
+        write!(f, ": {}", Excerpt::new(&origin.text))?;
     }
     write!(f, "\n    {}", failure.code.description())?;
-    // A panic message names its source location, so more of it is shown than of a value.
-    let detail = Shown::up_to(&failure.detail, DETAIL_BYTES);
-    if failure.detail.is_empty() { writeln!(f) } else { writeln!(f, ": {detail}") }?;
+    if !failure.detail.is_empty() {
+        // A panic message names its source location, so more of it is shown than of a value.
+        write!(f, ": {}", Excerpt::up_to(&failure.detail, DETAIL_BYTES))?;
+    }
+    writeln!(f)?;
     stack(f, frames)
 }
 
@@ -214,8 +229,10 @@ fn upgrade(f: &mut Formatter<'_>, upgrade: &Upgrade) -> fmt::Result {
 
     let point = upgrade.after_line.map_or("before the first line".into(), |line| format!("after line {line}"));
     write!(f, "\nUpgrade {point}: ")?;
+    if !upgrade.migrated {
+        return writeln!(f, "the migration failed, so the old code would stay active.");
+    }
     match upgrade.state_changes.len() {
-        _ if !upgrade.migrated => return writeln!(f, "the migration failed, so the old code would stay active."),
         0 => return writeln!(f, "the migration succeeded, and no later line depends on which code wrote the state."),
         lines => writeln!(f, "the migration succeeded, but the old state changes {}:", count(lines, "line", "lines"))?,
     }
@@ -227,27 +244,28 @@ fn upgrade(f: &mut Formatter<'_>, upgrade: &Upgrade) -> fmt::Result {
 }
 
 fn change(f: &mut Formatter<'_>, change: &Change, labels: [&str; 2]) -> fmt::Result {
-    writeln!(f, "  line {}: {}", change.line, Shown::new(&change.text))?;
+    writeln!(f, "  line {}: {}", change.line, Excerpt::new(&change.text))?;
     change.mismatches.iter().try_for_each(|found| mismatch(f, found, labels))
 }
 
 pub(crate) fn mismatch(f: &mut Formatter<'_>, mismatch: &Mismatch, labels: [&str; 2]) -> fmt::Result {
     match &mismatch.subject {
         Subject::Reply => writeln!(f, "    reply")?,
-        Subject::Key(key) => writeln!(f, "    key {}", Shown::new(key))?,
+        Subject::Key(key) => writeln!(f, "    key {}", Excerpt::new(key))?,
         Subject::Event(number) => writeln!(f, "    event {number}")?,
         Subject::Message(number) => writeln!(f, "    message {number}")?,
         Subject::Deadline(number) => writeln!(f, "    deadline {number}")?,
         Subject::Backfill(name) => writeln!(f, "    prefix of the backfill {name}")?,
-        Subject::Schedule(name) => writeln!(f, "    schedule {}", Shown::new(name))?,
-        Subject::Timer(name) => writeln!(f, "    timer {}", Shown::new(name))?,
+        Subject::Schedule(name) => writeln!(f, "    schedule {}", Excerpt::new(name))?,
+        Subject::Timer(name) => writeln!(f, "    timer {}", Excerpt::new(name))?,
     }
+
     // Two long values must not look the same after they are shortened.
-    let common =
-        content(&mismatch.expected).into_iter().zip(content(&mismatch.actual)).take_while(|(a, b)| a == b).count();
-    let start = if common + CONTEXT_BYTES > SHOWN_BYTES { common - CONTEXT_BYTES } else { 0 };
+    let pairs = content(&mismatch.expected).into_iter().zip(content(&mismatch.actual));
+    let common_bytes = pairs.take_while(|(expected, actual)| expected == actual).count();
+    let start = if common_bytes + CONTEXT_BYTES > SHOWN_BYTES { common_bytes - CONTEXT_BYTES } else { 0 };
     labels.iter().zip([&mismatch.expected, &mismatch.actual]).try_for_each(|(label, value)| {
-        let shown = Shown { bytes: &content(value), start, length: SHOWN_BYTES };
+        let shown = Excerpt { bytes: &content(value), start, length: SHOWN_BYTES };
         write!(f, "      {label:<10} ")?;
         match value {
             Value::Absent => writeln!(f, "(none)"),
@@ -288,12 +306,12 @@ fn name(origin: &Origin) -> String {
     match &origin.kind {
         CallKind::Request => format!("the request{line}"),
         CallKind::Query => format!("the query{line}"),
-        CallKind::Timer(name) => format!("the timer {}{line}", Shown::new(name)),
+        CallKind::Timer(name) => format!("the timer {}{line}", Excerpt::new(name)),
         CallKind::Migration => "the migration".into(),
         CallKind::Repair(_) => "the repair".into(),
         CallKind::Description => "the description of the routes".into(),
         CallKind::Answer(destination, id) => format!("the answer to {destination}/{id}{line}"),
-        CallKind::Backfill(name, Some(key)) => format!("the backfill {name} at the key {}{line}", Shown::new(key)),
+        CallKind::Backfill(name, Some(key)) => format!("the backfill {name} at the key {}{line}", Excerpt::new(key)),
         CallKind::Backfill(name, None) => format!("the end of the backfill {name}{line}"),
     }
 }

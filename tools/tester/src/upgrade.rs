@@ -28,8 +28,10 @@ pub(crate) fn check(
     let seed = report.difference.as_ref().map_or(report.first_seed, |difference| difference.seed);
     let lines = requests.lines();
     let (before, after) = lines.split_at(upgrade_point(lines));
-    let run =
-        |mode, state, code, lines| Reference::run(probe, mode, upload(probe, state, code, declaration)?, code, lines);
+    let run = |mode, state, code, lines| {
+        let uploaded = upload(probe, state, code, declaration)?;
+        Reference::run(probe, mode, uploaded, code, lines)
+    };
     let comparable = Mode { backfill_calls: Some(0), ..Mode::ISOLATED };
     let start = |code| run(comparable, blank.clone().with_seed(seed), code, before);
 
@@ -47,7 +49,9 @@ pub(crate) fn check(
     report.add_reference(&reference, seed, true);
     if report.difference.is_none() {
         report.difference = replica::simulate(probe, &reference, seed, &mut report.totals)?;
-        report.difference.iter_mut().for_each(|difference| difference.after_upgrade = true);
+        if let Some(difference) = &mut report.difference {
+            difference.after_upgrade = true;
+        }
     }
     report.upgrade = Some(Upgrade {
         old: old.id,
@@ -62,11 +66,13 @@ pub(crate) fn check(
 
 /// Returns the number of lines that run before the upgrade. Without a mark, those include half of the requests.
 fn upgrade_point(lines: &[Line]) -> usize {
-    lines.iter().position(|line| line.action == Action::Upgrade).unwrap_or_else(|| {
-        let is_call = |index: &usize| matches!(lines[*index].action, Action::Call(_));
-        let calls: Vec<usize> = (0..lines.len()).filter(is_call).collect();
-        calls.get(calls.len().saturating_sub(1) / 2).map_or(0, |last| last + 1)
-    })
+    if let Some(mark) = lines.iter().position(|line| line.action == Action::Upgrade) {
+        return mark;
+    }
+    let is_call = |index: &usize| matches!(lines[*index].action, Action::Call(_));
+    let calls: Vec<usize> = (0..lines.len()).filter(is_call).collect();
+    let middle = calls.len().saturating_sub(1) / 2;
+    calls.get(middle).map_or(0, |last_before| last_before + 1)
 }
 
 /// Returns the lines at which clients or destinations see a difference between two runs. A run whose migration failed
@@ -75,16 +81,24 @@ fn changes(expected: &Reference<'_>, actual: &Reference<'_>, lines: &[Line]) -> 
     if !expected.is_activated() || !actual.is_activated() {
         return Vec::new();
     }
-    let (expected, actual) = (calls_by_line(expected), calls_by_line(actual));
-    let changes = lines.iter().map(|line| {
-        let [expected, actual] =
-            [&expected, &actual].map(|calls| calls.get(&line.number).map_or(&[][..], Vec::as_slice));
+    let expected_by_line = calls_by_line(expected);
+    let actual_by_line = calls_by_line(actual);
+    let mut changes = Vec::new();
+    for line in lines {
+        let expected = expected_by_line.get(&line.number).map_or(&[][..], Vec::as_slice);
+        let actual = actual_by_line.get(&line.number).map_or(&[][..], Vec::as_slice);
         let reply = Mismatch::between(Subject::Reply, reply(expected), reply(actual));
-        let [expected, actual] = [expected, actual].map(|calls| Vec::from_iter(calls.iter().map(|call| &call.effects)));
-        let mismatches = reply.into_iter().chain(compare::outputs(&expected, &actual).into_iter().flatten()).collect();
-        Change { line: line.number, text: line.text.clone(), mismatches }
-    });
-    changes.filter(|change| !change.mismatches.is_empty()).collect()
+
+        let expected_effects: Vec<_> = expected.iter().map(|call| &call.effects).collect();
+        let actual_effects: Vec<_> = actual.iter().map(|call| &call.effects).collect();
+        let [event, message, deadline] = compare::outputs(&expected_effects, &actual_effects);
+
+        let mismatches: Vec<_> = [reply, event, message, deadline].into_iter().flatten().collect();
+        if !mismatches.is_empty() {
+            changes.push(Change { line: line.number, text: line.text.clone(), mismatches });
+        }
+    }
+    changes
 }
 
 fn calls_by_line<'a>(reference: &'a Reference<'_>) -> BTreeMap<usize, Vec<&'a Call>> {

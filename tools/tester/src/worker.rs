@@ -15,6 +15,7 @@ pub(crate) fn report(sandbox: &Sandbox, message: &Message, answer: &Answer) -> O
     if !records_attempts(sandbox) {
         return Some(Control::Answer(vec![message.answer(answer.result.clone())]));
     }
+    // Asking for the next attempt takes a block, so it happens on a clone.
     let attempt = next_attempt(&mut sandbox.clone(), message)?;
     // A Lockstep service records each result under the message's key, so any response speaks for all attempts.
     let is_lockstep = message.key.lane.is_some();
@@ -54,9 +55,10 @@ impl Staller {
         }
         for destination in status.backlogs.into_iter().map(|backlog| backlog.destination) {
             let ticket = self.tickets.entry(destination.clone()).or_default();
-            while let page = sandbox.executor().view().fetch(&[Cursor::new(&destination, *ticket, u32::MAX)]).messages
-                && let Some((_, MessageState::Ready(last))) = page.last()
-            {
+            loop {
+                let cursor = Cursor::new(&destination, *ticket, u32::MAX);
+                let page = sandbox.executor().view().fetch(&[cursor]).messages;
+                let Some((_, MessageState::Ready(last))) = page.last() else { break };
                 *ticket = *last;
                 for (message, _) in &page {
                     if let Some(attempt) = next_attempt(sandbox, message) {

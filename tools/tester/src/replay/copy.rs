@@ -26,7 +26,7 @@ use crate::worker::Staller;
 pub(super) type Pair<'a> = (Option<&'a Call>, Option<Call>);
 
 #[derive(Debug)]
-pub(super) struct Copy {
+pub(super) struct ServiceCopy {
     pub sandbox: Sandbox,
     /// The destinations that come with the new code, if they change.
     destinations: Option<Vec<Destination>>,
@@ -45,15 +45,26 @@ pub(super) struct Copy {
 
 /// Returns the declaration of a service with other destinations, if there are any.
 pub(super) fn replaced(declaration: Declaration, destinations: Option<&[Destination]>) -> Declaration {
-    Declaration::new(destinations.map_or(declaration.destinations, <[_]>::to_vec), declaration.workers)
+    let destinations = match destinations {
+        Some(destinations) => destinations.to_vec(),
+        None => declaration.destinations,
+    };
+    Declaration::new(destinations, declaration.workers)
 }
 
-impl Copy {
+impl ServiceCopy {
     /// Takes a sandbox in which the new code has replaced that of `state`.
     pub fn new(sandbox: Sandbox, destinations: Option<Vec<Destination>>, state: &Executor, time: LogTime) -> Self {
-        let (clock, outbox) = ((state.context().clock, time), state.view().outbox_status());
-        let (messages, answers, staller) = Default::default();
-        Copy { sandbox, destinations, messages, answers, staller, clock, outbox, failing: failing_timers(state) }
+        ServiceCopy {
+            sandbox,
+            destinations,
+            messages: HashMap::new(),
+            answers: HashMap::new(),
+            staller: Staller::default(),
+            clock: (state.context().clock, time),
+            outbox: state.view().outbox_status(),
+            failing: failing_timers(state),
+        }
     }
 
     /// Makes the calls of one of the service's blocks. `state` is the one after that block.
@@ -68,29 +79,38 @@ impl Copy {
         let recorded: Vec<&Call> = recorded.iter().filter(|call| call.kind != CallKind::Migration).collect();
         self.follow_admins(&recorded, state);
         self.staller.stall(&mut self.sandbox);
-        let mut commands = Vec::from_iter(self.tick(&recorded, state, time));
+
+        // Turn the recorded calls into commands. The tick comes first, and causes the calls of timers and backfills.
+        let mut commands = Vec::new();
+        if let Some(tick) = self.tick(&recorded, state, time) {
+            commands.push(tick);
+        }
         let mut contexts: Vec<(CallKind, Context)> = Vec::new();
-        let mut refused = Vec::new();
+        let mut rehearsed = Vec::new();
         for call in &recorded {
             if let Some(failure) = refusal(&self.sandbox, &call.caller, Kind::Call, &call.input) {
-                refused.push(call.refused(failure));
+                rehearsed.push(call.refused(failure));
                 continue;
             }
             let Some(kind) = self.own_kind(&call.kind) else { continue };
-            commands.extend(self.command(&kind, call));
-            self.failing.extend(retried_as(&kind).filter(|_| call.result.is_err()));
+            if let Some(command) = self.command(&kind, call) {
+                commands.push(command);
+            }
+            self.note_failure(&kind, call);
             contexts.push((kind, call.context));
         }
+
         probe.expect(contexts);
         probe.replace_answers(self.answers.clone());
-        let mut rehearsed = refused;
         // Slower code can fill a block. Clients and workers would send the rest again.
         while !commands.is_empty() {
-            let ((calls, outcomes), before) = (probe.block(&mut self.sandbox, &commands)?, commands.len());
-            let is_stuck = calls.is_empty();
+            let (calls, outcomes) = probe.block(&mut self.sandbox, &commands)?;
+            let submitted = commands.len();
+            let has_no_calls = calls.is_empty();
             rehearsed.extend(calls);
             commands = commands.into_iter().zip(outcomes).filter(is_postponed).map(|(command, _)| command).collect();
-            if is_stuck && commands.len() == before {
+            let is_stuck = has_no_calls && commands.len() == submitted;
+            if is_stuck {
                 break;
             }
         }
@@ -98,65 +118,107 @@ impl Copy {
         probe.replace_answers(HashMap::new());
         self.answers.retain(|id, answer| self.sandbox.message(&answer.destination, *id).is_some());
 
+        Ok(self.pair_calls(recorded, rehearsed))
+    }
+
+    /// Pairs each recorded call with the copy's call of the same number. The copy's other calls follow.
+    fn pair_calls<'a>(&mut self, recorded: Vec<&'a Call>, mut rehearsed: Vec<Call>) -> Vec<Pair<'a>> {
         let mut pairs = Vec::new();
         for call in recorded {
-            let position = rehearsed.iter().position(|it| it.context.sequence == call.context.sequence);
+            let position = rehearsed.iter().position(|own| own.context.sequence == call.context.sequence);
             let own = position.map(|position| rehearsed.remove(position));
             self.pair_messages(call, own.as_ref());
-            self.failing.extend(own.iter().filter(|own| own.result.is_err()).filter_map(|own| retried_as(&own.kind)));
+            if let Some(own) = &own {
+                self.note_failure(&own.kind, own);
+            }
             pairs.push((Some(call), own));
         }
-        rehearsed
-            .retain(|own| own.result.is_ok() || retried_as(&own.kind).is_none_or(|name| self.failing.insert(name)));
-        pairs.extend(rehearsed.into_iter().map(|own| (None, Some(own))));
-        Ok(pairs)
+        for own in rehearsed {
+            // Retries run at other times than the service's, so a repeated failure is no difference.
+            if own.result.is_err()
+                && let Some(name) = retried_as(&own.kind)
+            {
+                let is_first_failure = self.failing.insert(name);
+                if !is_first_failure {
+                    continue;
+                }
+            }
+            pairs.push((None, Some(own)));
+        }
+        pairs
+    }
+
+    /// Remembers that a call has failed, if it has and will be retried. `kind` is its kind in the copy.
+    fn note_failure(&mut self, kind: &CallKind, call: &Call) {
+        if call.result.is_err()
+            && let Some(name) = retried_as(kind)
+        {
+            self.failing.insert(name);
+        }
     }
 
     /// Repeats the block's changes of the level, the quota and the destinations, and its cancellations of backfills.
     fn follow_admins(&mut self, recorded: &[&Call], state: &Executor) {
-        let (own, quota) = (self.sandbox.executor(), state.quota());
+        let own = self.sandbox.executor();
+        let quota = state.quota();
         let mut commands = Vec::new();
         if state.feature_level() > own.feature_level() {
             commands.push(Command::SetFeatureLevel { level: state.feature_level() });
         }
         if quota != own.quota() {
             commands.push(Command::SetQuota { bytes: quota.explicit });
-            commands.extend(quota.capacity.map(|capacity| Command::SetCapacity { capacity }));
+            if let Some(capacity) = quota.capacity {
+                commands.push(Command::SetCapacity { capacity });
+            }
         }
         if !commands.is_empty() {
             self.sandbox.block(&commands);
         }
+
         let before = std::mem::replace(&mut self.outbox, state.view().outbox_status());
         if before.declaration != self.outbox.declaration {
             let declaration = replaced(self.outbox.declaration.clone(), self.destinations.as_deref());
             let _ = self.sandbox.control(&Control::Declare(declaration));
         }
+
+        // A backfill that has vanished without a call for its end has been cancelled.
         for name in before.backfills.into_iter().map(|backfill| backfill.name) {
             let end = CallKind::Backfill(name.clone(), None);
             let has_ended = recorded.iter().any(|call| call.kind == end && call.result.is_ok());
-            if !has_ended && self.outbox.backfills.iter().all(|backfill| backfill.name != name) {
+            let is_running = self.outbox.backfills.iter().any(|backfill| backfill.name == name);
+            if !has_ended && !is_running {
                 let _ = self.sandbox.control(&Control::CancelBackfill(name));
             }
         }
     }
 
+    /// Returns the tick that brings the copy's clock up to the service's, unless the block needs none.
     fn tick(&mut self, recorded: &[&Call], state: &Executor, time: LogTime) -> Option<Bytes> {
         // The leader moves the clock only now and then while the service has no timers. The copy may have some.
         let clock = state.context().clock;
-        if clock != self.clock.0 || state.next_timer().is_some() || self.sandbox.executor().next_timer().is_none() {
+        let (last_reading, _) = self.clock;
+        if clock != last_reading || state.next_timer().is_some() || self.sandbox.executor().next_timer().is_none() {
             self.clock = (clock, time);
         }
-        let idle = time.as_millis().saturating_sub(self.clock.1.as_millis()).saturating_mul(1000);
-        let tick = self.sandbox.tick_to(time, clock.saturating_add(idle));
+        let (_, read_at) = self.clock;
+        let idle_micros = time.as_millis().saturating_sub(read_at.as_millis()).saturating_mul(1000);
+        let tick = self.sandbox.tick_to(time, clock.saturating_add(idle_micros));
+
         let has_fired = recorded.iter().any(|call| matches!(call.kind, CallKind::Timer(_) | CallKind::Backfill(..)));
-        (has_fired || tick != Command::Tick { elapsed: 0 }).then(|| tick.encode())
+        let moves_clock = tick != Command::Tick { elapsed: 0 };
+        if has_fired || moves_clock { Some(tick.encode()) } else { None }
     }
 
     /// Returns the copy's call for a recorded one. It has none for the answer to a message that it has not sent.
     fn own_kind(&self, recorded: &CallKind) -> Option<CallKind> {
         match recorded {
             CallKind::Answer(destination, id) => {
-                Some(CallKind::Answer(destination.clone(), self.messages.get(id).copied().unwrap_or(Some(*id))?))
+                let own_id = match self.messages.get(id) {
+                    Some(own_id) => (*own_id)?,
+                    // The message is older than the copy, so both have it under the same id.
+                    None => *id,
+                };
+                Some(CallKind::Answer(destination.clone(), own_id))
             }
             CallKind::Repair(repair) if matches!(**repair, Repair::RetryMessages(..)) => None,
             kind => Some(kind.clone()),
@@ -172,14 +234,18 @@ impl Copy {
                 return Some(caller.wrap(Command::Plain { body: recorded.input.clone() }.encode()));
             }
             CallKind::Repair(repair) => {
-                Control::Repair(u128::from(recorded.context.sequence).to_be_bytes(), Repair::clone(repair))
+                let nonce = u128::from(recorded.context.sequence).to_be_bytes();
+                Control::Repair(nonce, Repair::clone(repair))
             }
             CallKind::Answer(destination, id) => {
                 let (message, state) = self.sandbox.message(destination, *id)?;
                 let mut answer = recorded.answer.clone()?;
                 answer.key = message.key;
                 self.answers.insert(*id, answer.clone());
-                state.answer().is_none().then(|| Control::Answer(vec![answer]))?
+                if state.answer().is_some() {
+                    return None;
+                }
+                Control::Answer(vec![answer])
             }
             _ => return None,
         };
@@ -189,12 +255,14 @@ impl Copy {
     /// Pairs the messages of a recorded call with those that the copy has sent to the same destinations, in order.
     fn pair_messages(&mut self, recorded: &Call, rehearsed: Option<&Call>) {
         let numbered = |Call { effects, .. }: &Call| {
-            Vec::from_iter((effects.first_message..).zip(effects.messages.iter().map(|it| it.destination.clone())))
+            let destinations = effects.messages.iter().map(|message| message.destination.clone());
+            (effects.first_message..).zip(destinations).collect::<Vec<_>>()
         };
         let mut own = rehearsed.map(numbered).unwrap_or_default();
         for (id, destination) in numbered(recorded) {
             let position = own.iter().position(|(_, other)| *other == destination);
-            self.messages.insert(id, position.map(|position| own.remove(position).0));
+            let own_id = position.map(|position| own.remove(position).0);
+            self.messages.insert(id, own_id);
         }
         if let (CallKind::Answer(_, id), Ok(_)) = (&recorded.kind, &recorded.result) {
             self.messages.remove(id);
@@ -223,7 +291,12 @@ fn retried_as(kind: &CallKind) -> Option<Bytes> {
     }
 }
 
+/// Returns the names of the failing timers, as [`retried_as`] has them.
 fn failing_timers(state: &Executor) -> HashSet<Bytes> {
     let failing = timers(state, Selection::Failing);
-    failing.iter().map(|it| it.job().map_or(it.name.clone(), |job| job.to_owned().into())).collect()
+    let names = failing.iter().map(|timer| match timer.job() {
+        Some(job) => Bytes::from(job.to_owned()),
+        None => timer.name.clone(),
+    });
+    names.collect()
 }

@@ -53,15 +53,22 @@ impl Differences {
             call.result.as_ref().is_err_and(|failure| !may_reject || failure.code != FailureCode::Rejected)
         };
         let both = [recorded, rehearsed.as_ref()];
-        let is_new_fault = both[1].is_some_and(is_fault) && !recorded.is_some_and(is_fault);
-        self.failures += u64::from(is_new_fault);
-        let is_new_error = both.map(|call| call.map(|call| call.result.is_ok())) == [Some(true), Some(false)];
-        self.rejections += u64::from(is_new_error && !is_new_fault);
+        let [old, new] = both;
+        let is_new_fault = new.is_some_and(is_fault) && !old.is_some_and(is_fault);
+        let is_new_error = old.is_some_and(|call| call.result.is_ok()) && new.is_some_and(|call| call.result.is_err());
+        if is_new_fault {
+            self.failures += 1;
+        } else if is_new_error {
+            self.rejections += 1;
+        }
+
         // A backfill belongs to the code that has started it, and may run in other blocks. Only its failure counts.
-        if !is_new_fault && both.into_iter().flatten().any(|call| matches!(call.kind, CallKind::Backfill(..))) {
+        let is_backfill = both.into_iter().flatten().any(|call| matches!(call.kind, CallKind::Backfill(..)));
+        if is_backfill && !is_new_fault {
             return;
         }
-        let result = match both.map(|call| call.map(|call| &call.result)) {
+
+        let reply = match both.map(|call| call.map(|call| &call.result)) {
             // The message of a trap names a line, which any edit moves.
             [Some(Err(old)), Some(Err(new))] if old.code == new.code && old.code != FailureCode::Rejected => None,
             [Some(old), Some(new)] => Mismatch::between(Subject::Reply, old.into(), new.into()),
@@ -72,11 +79,14 @@ impl Differences {
             _ => None,
         };
         let nothing = Effects::default();
-        let [old, new] = both.map(|call| call.map_or(&nothing, |call| &call.effects));
-        let mismatches: Vec<_> = [result, other].into_iter().chain(compare::beside_keys(old, new)).flatten().collect();
+        let old_effects = old.map_or(&nothing, |call| &call.effects);
+        let new_effects = new.map_or(&nothing, |call| &call.effects);
+        let effects = compare::effects_except_keys(old_effects, new_effects);
+        let mismatches: Vec<_> = [reply, other].into_iter().chain(effects).flatten().collect();
         if mismatches.is_empty() || !both.into_iter().flatten().any(|call| shown.filter.matches(call)) {
             return;
         }
+
         self.differing += 1;
         // The first new failure is shown even after many other differences.
         if self.changes.len() < shown.limit || (is_new_fault && self.failures == 1) {

@@ -26,21 +26,21 @@ impl Findings {
 }
 
 fn span(Span(span): Span) -> Json {
-    span.map_or(Json::Null, |[(first, since), (last, until)]| {
-        json!({ "first": first, "last": last, "since": time(since), "until": time(until) })
-    })
+    let Some([(first, since), (last, until)]) = span else { return Json::Null };
+    json!({ "first": first, "last": last, "since": time(since), "until": time(until) })
 }
 
 fn call(call: &Call) -> Json {
     let Call { context, effects, logged, .. } = call;
     let optional = |value: &Option<bytes::Bytes>| value.as_deref().map(bytes);
-    let keys = effects.writes.iter();
-    let keys =
-        keys.map(|(key, it)| json!({"key": bytes(key), "before": optional(&it.before), "after": optional(&it.after)}));
+    let keys = effects.writes.iter().map(
+        |(key, write)| json!({ "key": bytes(key), "before": optional(&write.before), "after": optional(&write.after) }),
+    );
     let events = effects.events.iter().map(|(topic, payload)| json!({ "topic": topic, "payload": bytes(payload) }));
     let timers = effects.timers.iter().map(|(name, delay)| json!({ "timer": bytes(name), "delayMs": delay }));
     let schedules = effects.schedules.iter().map(|(name, new)| {
-        let [cron, zone] = [0, 1].map(|part| new.as_ref().map(|new| &new[part]));
+        let cron = new.as_ref().map(|[cron, _]| cron);
+        let zone = new.as_ref().map(|[_, zone]| zone);
         json!({ "schedule": bytes(name), "cron": cron, "zone": zone })
     });
     let messages = (effects.first_message..).zip(&effects.messages);
@@ -70,7 +70,8 @@ fn call(call: &Call) -> Json {
         CallKind::Request => object["route"] = route_of(call).into(),
         CallKind::Timer(name) => object["timer"] = bytes(name),
         CallKind::Answer(destination, id) => {
-            (object["destination"], object["id"]) = (json!(destination), json!(id));
+            object["destination"] = json!(destination);
+            object["id"] = json!(id);
             object["answer"] = call.answer.as_ref().map(answer).into();
         }
         CallKind::Backfill(name, _) => object["backfill"] = json!(name),
@@ -91,7 +92,8 @@ fn rehearsal(rehearsed: &Rehearsed) -> Json {
     };
     let change = |Changed { recorded, rehearsed, mismatches }: &Changed| {
         let mismatches = Json::from_iter(mismatches.iter().map(mismatch));
-        let [recorded, rehearsed] = [recorded, rehearsed].map(|it| it.as_ref().map(call));
+        let recorded = recorded.as_ref().map(call);
+        let rehearsed = rehearsed.as_ref().map(call);
         json!({ "recorded": recorded, "rehearsed": rehearsed, "mismatches": mismatches })
     };
     json!({

@@ -67,7 +67,10 @@ struct Span(Option<[(u64, LogTime); 2]>);
 impl Span {
     fn add(&mut self, call: &Call) {
         let point = (call.context.sequence, call.context.log_time);
-        self.0.get_or_insert([point; 2])[1] = point;
+        match &mut self.0 {
+            Some([_, last]) => *last = point,
+            None => self.0 = Some([point, point]),
+        }
     }
 }
 
@@ -106,7 +109,8 @@ impl Replay {
     ) -> Self {
         let probe = Probe::new(Arc::clone(&machine), log.clone());
         probe.set_mode(Mode { is_faithful: true, ..Mode::default() });
-        let rehearsal = candidate.map(|it| Rehearsal::new(Probe::new(machine, log), it, filter.clone(), limit));
+        let rehearsal =
+            candidate.map(|candidate| Rehearsal::new(Probe::new(machine, log), candidate, filter.clone(), limit));
         let findings = Findings {
             filter,
             limit,
@@ -128,23 +132,30 @@ impl Replay {
     pub fn observe(&mut self, state: &Executor, time: LogTime) -> ControlFlow<()> {
         self.error = self.try_observe(state, time).err();
         self.findings.start.get_or_insert((state.context().sequence, time));
-        let wanted = self.findings.filter.call.filter(|_| self.rehearsal.is_none());
-        let has_passed = wanted.is_some_and(|call| state.context().sequence >= call);
+        // A rehearsal runs to the end, even if the filter selects one call.
+        let has_passed =
+            self.rehearsal.is_none() && self.findings.filter.call.is_some_and(|call| state.context().sequence >= call);
         if self.error.is_some() || has_passed { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     fn try_observe(&mut self, state: &Executor, time: LogTime) -> Result<(), Error> {
-        let (mut calls, findings) = (self.probe.take_calls()?, &mut self.findings);
+        let mut calls = self.probe.take_calls()?;
+        let findings = &mut self.findings;
         // Reads have no number, and only the Byzantine model has them in its log.
         calls.retain(|call| !matches!(call.kind, CallKind::Query | CallKind::Description));
-        calls.iter().for_each(|call| findings.replayed.add(call));
+        for call in &calls {
+            findings.replayed.add(call);
+        }
+
         if let Some(rehearsal) = &mut self.rehearsal {
             return rehearsal.follow(&calls, state, time);
         }
         for call in calls.into_iter().filter(|call| findings.filter.matches(call)) {
             findings.matched += 1;
             findings.calls.push_back(call);
-            findings.calls.drain(..findings.calls.len().saturating_sub(findings.limit));
+            if findings.calls.len() > findings.limit {
+                findings.calls.pop_front();
+            }
         }
         Ok(())
     }
@@ -154,7 +165,9 @@ impl Replay {
     /// # Errors
     /// Some code could not run, or there is none that the candidate could replace.
     pub fn finish(self, state: &Executor, time: LogTime) -> Result<Findings, Error> {
-        self.error.map_or(Ok(()), Err)?;
+        if let Some(error) = self.error {
+            return Err(error);
+        }
         let rehearsed = self.rehearsal.map(|rehearsal| rehearsal.finish(state, time)).transpose()?;
         Ok(Findings { rehearsed, ..self.findings })
     }
@@ -168,7 +181,8 @@ impl Findings {
 
     /// Returns the time at which the replay has started, if the filter could select calls before that.
     pub fn late_start(&self) -> Option<LogTime> {
-        self.start.filter(|(calls, time)| *calls > 0 && *time >= self.filter.since).map(|(_, time)| time)
+        let (earlier_calls, time) = self.start?;
+        if earlier_calls > 0 && time >= self.filter.since { Some(time) } else { None }
     }
 
     /// Returns the numbers of the first and the last call that were replayed.

@@ -48,13 +48,16 @@ pub(super) fn timers(state: &Executor, selection: inspect::Selection) -> Vec<Tim
     list(state, |range| Inspection::Timers(range, selection), Timer::read, |timer| &timer.name)
 }
 
+/// Reads all pages of a listing. `name` returns the name of an item, after which the next page starts.
 fn list<T>(
     state: &Executor,
     inspection: impl Fn(Range) -> Inspection,
     read: fn(&mut Reader) -> Result<T, DecodeError>,
     name: fn(&T) -> &Bytes,
 ) -> Vec<T> {
-    let (view, mut range, mut all) = (state.view(), Range::new("", u32::MAX), Vec::new());
+    let view = state.view();
+    let mut range = Range::new("", u32::MAX);
+    let mut all = Vec::new();
     while let Ok(reply) = view.inspect(&inspection(range.clone()), state.store())
         && let Ok(page) = Reader::decode(reply, |reader| Listing::read(reader, read))
         && let Some(last) = page.items.last()
@@ -70,12 +73,18 @@ fn own_timers(state: &Executor) -> HashMap<Bytes, u64> {
     let own = timers(state, inspect::Selection::All).into_iter().filter(|timer| timer.job().is_none());
     let schedules = list(state, Inspection::Schedules, Schedule::read, |schedule| &schedule.name).into_iter();
     let now = state.context().log_time.as_millis();
-    let runs = schedules.filter_map(|it| Some((it.name, it.next?.as_millis().saturating_sub(now))));
+    let runs = schedules.filter_map(|schedule| {
+        let delay_ms = schedule.next?.as_millis().saturating_sub(now);
+        Some((schedule.name, delay_ms))
+    });
+    // The timers come last, so that each replaces a schedule of the same name.
     runs.chain(own.map(|timer| (timer.name, timer.due_in_ms))).collect()
 }
 
+/// Returns the messages whose delivery has not ended, in the order of their ids.
 fn unanswered(state: &Executor) -> Vec<Message> {
-    let (view, mut all) = (state.view(), Vec::new());
+    let view = state.view();
+    let mut all = Vec::new();
     for backlog in view.outbox_status().backlogs {
         let mut cursor = Cursor::new(backlog.destination, 0, u32::MAX);
         while let Ok(reply) = view.inquire(&Inquiry::List(cursor.clone()))
@@ -83,7 +92,11 @@ fn unanswered(state: &Executor) -> Vec<Message> {
             && let Some((last, _)) = page.messages.last()
         {
             cursor.after = last.key.id;
-            all.extend(page.messages.into_iter().filter(|(_, state)| state.answer().is_none()).map(|it| it.0));
+            for (message, message_state) in page.messages {
+                if message_state.answer().is_none() {
+                    all.push(message);
+                }
+            }
         }
     }
     all.sort_by_key(|message| message.key.id);
@@ -110,27 +123,33 @@ impl Pending {
         for message in unanswered(active.executor()) {
             *pending.messages.entry(message.destination).or_default() += 1;
         }
-        let [before, after] = [active, upgraded].map(|it| it.executor().view().outbox_status().declaration);
+        let before = active.executor().view().outbox_status().declaration;
+        let after = upgraded.executor().view().outbox_status().declaration;
         let is_removed = |name: &&String| before.destination(name).is_some() && after.destination(name).is_none();
         pending.stranded = pending.messages.keys().filter(is_removed).cloned().collect();
+
         let kept = own_timers(upgraded.executor());
         let cancelled = |call: &Call| match &call.kind {
             CallKind::Timer(name) if !kept.contains_key(name) => {
-                Some(Mismatch::new(Subject::Timer(name.clone()), Value::Delay(*inherited.get(name)?), Value::Cancelled))
+                let delay = Value::Delay(*inherited.get(name)?);
+                Some(Mismatch::new(Subject::Timer(name.clone()), delay, Value::Cancelled))
             }
             _ => None,
         };
         let succeed = |sandbox| {
-            let (calls, _) = answer(probe, sandbox, |it| samples.response(&it.destination, &it.request).map(Ok))?;
+            let sample = |message: &Message| samples.response(&message.destination, &message.request).map(Ok);
+            let (calls, _) = answer(probe, sandbox, sample)?;
             // The failures show which messages the handler does not get to.
             Ok((calls, 0))
         };
         let fail = |sandbox| answer(probe, sandbox, |_| Some(Err(REASON.to_owned())));
         let fail_unsent = |sandbox: Sandbox| {
-            probe.replace_answers(unanswered(sandbox.executor()).iter().map(|it| (it.key.id, unsent(it))).collect());
+            let messages = unanswered(sandbox.executor());
+            probe.replace_answers(messages.iter().map(|message| (message.key.id, unsent(message))).collect());
             let tried = fail(sandbox);
             probe.replace_answers(HashMap::new());
-            Ok((tried?.0, 0))
+            let (calls, _) = tried?;
+            Ok((calls, 0))
         };
         // The last field marks a variation of the previous run, which adds only the failures that are new.
         let runs: [(Run<'_>, _, _); 4] = [
@@ -139,27 +158,34 @@ impl Pending {
             (&fail_unsent, Vec::new(), true),
             (&succeed, Vec::new(), false),
         ];
+
         let mut failed = HashSet::new();
         for (run, earlier, is_variation) in runs {
-            let old = first_of_each_kind(run(active.clone())?.0);
+            let (old, _) = run(active.clone())?;
+            let old = first_of_each_kind(old);
             // With the same numbers and seeds, a call differs only if the code does.
             probe.expect(old.iter().map(|call| (call.kind.clone(), call.context)).collect());
             let (new, untried) = run(upgraded.clone())?;
             probe.expect(Vec::new());
             pending.untried += untried;
-            let mut by_kind: HashMap<_, _> = old.iter().map(|call| (&call.kind, call)).collect();
+
+            let mut unpaired: HashMap<_, _> = old.iter().map(|call| (&call.kind, call)).collect();
             for new in first_of_each_kind(earlier.into_iter().chain(new).collect()) {
-                let old = by_kind.remove(&new.kind);
+                let old = unpaired.remove(&new.kind);
                 let is_first_failure = new.result.is_err() && failed.insert(new.kind.clone());
                 if is_variation && !is_first_failure {
                     continue;
                 }
-                let key =
-                    old.filter(|_| new.result.is_ok()).and_then(|old| compare::writes(&old.effects, &new.effects));
-                pending.differences.add(shown, old, Some(new), key);
+                let differing_key = match old {
+                    Some(old) if new.result.is_ok() => compare::writes(&old.effects, &new.effects),
+                    _ => None,
+                };
+                pending.differences.add(shown, old, Some(new), differing_key);
             }
-            for old in old.iter().filter(|call| !is_variation && by_kind.contains_key(&call.kind)) {
-                pending.differences.add(shown, Some(old), None, cancelled(old));
+            if !is_variation {
+                for old in old.iter().filter(|call| unpaired.contains_key(&call.kind)) {
+                    pending.differences.add(shown, Some(old), None, cancelled(old));
+                }
             }
         }
         Ok(pending)
@@ -175,7 +201,9 @@ fn first_of_each_kind(mut calls: Vec<Call>) -> Vec<Call> {
 
 /// Lets time pass until each timer has fired, or another one's handler has set or cancelled it.
 fn fire_timers(probe: &Probe, mut sandbox: Sandbox, time: LogTime) -> Result<Tried, Unavailable> {
-    let (start, mut waiting, mut calls) = (sandbox.executor().context().clock, own_timers(sandbox.executor()), vec![]);
+    let start = sandbox.executor().context().clock;
+    let mut waiting = own_timers(sandbox.executor());
+    let mut calls = Vec::new();
     // This ends a wait behind timers that keep setting themselves.
     let mut budget = (HORIZONS_MS.len() + 1) * (waiting.len() + 1024);
     for horizon in HORIZONS_MS {
@@ -190,9 +218,12 @@ fn fire_timers(probe: &Probe, mut sandbox: Sandbox, time: LogTime) -> Result<Tri
             let (made, _) = probe.block(&mut sandbox, &[tick.encode()])?;
             budget = budget.saturating_sub(made.len().max(1));
             for call in &made {
-                let own = if let CallKind::Timer(name) = &call.kind { Some(name) } else { None };
-                let changed = call.effects.timers.keys().chain(call.effects.schedules.keys());
-                own.into_iter().chain(changed).for_each(|name| _ = waiting.remove(name));
+                if let CallKind::Timer(name) = &call.kind {
+                    waiting.remove(name);
+                }
+                for name in call.effects.timers.keys().chain(call.effects.schedules.keys()) {
+                    waiting.remove(name);
+                }
             }
             calls.extend(made);
         }
@@ -213,28 +244,34 @@ fn answer(
     mut sandbox: Sandbox,
     result: impl Fn(&Message) -> Option<Result<HttpResponse, String>>,
 ) -> Result<Tried, Unavailable> {
-    let (messages, mut calls) = (unanswered(sandbox.executor()), Vec::new());
+    let messages = unanswered(sandbox.executor());
     if !messages.is_empty() {
         sandbox.raise_level(FeatureLevel::OUTBOX);
     }
+
+    let mut calls = Vec::new();
     let mut all = messages.iter().filter_map(|message| Some(message.answer(result(message)?))).peekable();
     // A block has steps for at least one answer, and says which ones it has taken.
     while all.peek().is_some() {
-        let (mut answers, mut bytes) = (Vec::new(), 0);
+        let mut answers = Vec::new();
+        let mut bytes = 0;
         while let Some(next) = all.next_if(|_| answers.len() < 64 && bytes < BODY_BYTES_MAX) {
             bytes += next.bytes();
             answers.push(next);
         }
         while let Ok(taken) = sandbox.control(&Control::Answer(answers.clone())) {
             calls.extend(probe.take_calls()?);
-            answers = answers.into_iter().zip(&taken).filter(|(_, is_taken)| **is_taken == 0).map(|it| it.0).collect();
+            let left_over = answers.into_iter().zip(&taken).filter(|(_, is_taken)| **is_taken == 0);
+            answers = left_over.map(|(answer, _)| answer).collect();
             if answers.is_empty() || !taken.contains(&1) {
                 break;
             }
         }
     }
-    let handled = HashSet::<&CallKind>::from_iter(calls.iter().map(|call| &call.kind));
-    let untried = messages.iter().filter(|it| !handled.contains(&CallKind::Answer(it.destination.clone(), it.key.id)));
-    let untried = untried.count() as u64;
+
+    let handled: HashSet<&CallKind> = calls.iter().map(|call| &call.kind).collect();
+    let is_handled =
+        |message: &Message| handled.contains(&CallKind::Answer(message.destination.clone(), message.key.id));
+    let untried = messages.iter().filter(|message| !is_handled(message)).count() as u64;
     Ok((calls, untried))
 }

@@ -9,7 +9,7 @@ use lockstep_machine::{BACKFILLS_MAX, Code, Executor, RETRY_INTERVAL, Sandbox};
 use lockstep_types::outbox::{Backfill, Destination};
 use lockstep_types::{CodeId, CodeLimits, Command, Failure, FeatureLevel, LogTime, Outcome};
 
-use super::copy::{Copy, replaced};
+use super::copy::{ServiceCopy, replaced};
 use super::differences::{Differences, Selection};
 use super::pending::Pending;
 use super::samples::Samples;
@@ -109,7 +109,7 @@ pub(super) struct Rehearsal {
     /// The last state before [`Filter::since`], until the rehearsal starts from it.
     before: Option<(Executor, LogTime)>,
     /// The copy, unless its migration has failed.
-    copy: Option<Copy>,
+    copy: Option<ServiceCopy>,
     traffic: Traffic,
     samples: Samples,
 }
@@ -131,52 +131,67 @@ impl Rehearsal {
 
     /// Takes the calls of a block, and the state after it.
     pub fn follow(&mut self, recorded: &[Call], state: &Executor, time: LogTime) -> Result<(), Error> {
-        recorded.iter().for_each(|call| self.samples.add(call));
+        for call in recorded {
+            self.samples.add(call);
+        }
         let deployment = state.machine_status().deployment;
         if deployment.active.is_none() || state.import_state().is_running() {
             return Ok(());
-        } else if time < self.shown.filter.since {
+        }
+        if time < self.shown.filter.since {
             self.before = Some((state.clone(), time));
             return Ok(());
-        } else if let Some((before, time)) = self.before.take() {
+        }
+        if let Some((before, time)) = self.before.take() {
             self.start(&before, time)?;
         }
         if self.version != Some(deployment.version) {
             return self.start(state, time);
         }
+
         let Some(copy) = &mut self.copy else { return Ok(()) };
         for (recorded, rehearsed) in copy.follow(&self.probe, recorded, state, time)? {
-            recorded.iter().for_each(|call| self.traffic.compared.add(call));
-            self.traffic.exercised += u64::from(recorded.is_some_and(|it| !matches!(it.kind, CallKind::Repair(_))));
+            if let Some(call) = recorded {
+                self.traffic.compared.add(call);
+                if !matches!(call.kind, CallKind::Repair(_)) {
+                    self.traffic.exercised += 1;
+                }
+            }
             self.traffic.differences.add(&self.shown, recorded, rehearsed, None);
         }
         Ok(())
     }
 
+    /// Starts the comparison afresh, on a copy of this state with the new code.
     fn start(&mut self, state: &Executor, time: LogTime) -> Result<(), Error> {
         let (sandbox, upgrade) = self.activate(state, time)?;
         let destinations = self.candidate.destinations.clone();
-        self.copy = upgrade.is_active().then(|| Copy::new(sandbox, destinations, state, time));
+        self.copy = if upgrade.is_active() { Some(ServiceCopy::new(sandbox, destinations, state, time)) } else { None };
         let failed_migration = upgrade.migration.filter(|call| call.result.is_err());
         self.traffic = Traffic { failed_migration, ..Traffic::default() };
         self.version = Some(state.machine_status().deployment.version);
         Ok(())
     }
 
+    /// Compares the copy's keys with the last state's, and then rehearses the upgrade and the pending work on it.
     pub fn finish(mut self, state: &Executor, time: LogTime) -> Result<Rehearsed, Error> {
         if state.machine_status().deployment.active.is_none() || state.import_state().is_running() {
             return Err(Error::NoActiveCode);
         }
-        if let Some(Copy { mut sandbox, .. }) = self.copy.take() {
+        if let Some(ServiceCopy { mut sandbox, .. }) = self.copy.take() {
             self.finish_backfills(&mut sandbox, time, false, &mut Upgraded::default())?;
-            let keys = compare::keys(state.store(), sandbox.executor().store());
-            for key in keys
-                .filter(|it| self.shown.filter.key.as_ref().is_none_or(|key| it.subject == Subject::Key(key.clone())))
-            {
+            let wanted = self.shown.filter.key.clone().map(Subject::Key);
+            for mismatch in compare::keys(state.store(), sandbox.executor().store()) {
+                if wanted.as_ref().is_some_and(|wanted| mismatch.subject != *wanted) {
+                    continue;
+                }
                 self.traffic.differing_keys += 1;
-                self.traffic.keys.extend((self.traffic.keys.len() < self.shown.limit).then_some(key));
+                if self.traffic.keys.len() < self.shown.limit {
+                    self.traffic.keys.push(mismatch);
+                }
             }
         }
+
         let (mut sandbox, mut upgrade) = self.activate(state, time)?;
         let mut pending = Pending::default();
         if upgrade.is_active() {
@@ -199,8 +214,8 @@ impl Rehearsal {
 
     /// Activates the candidate on a copy of the state.
     fn activate(&self, state: &Executor, time: LogTime) -> Result<(Sandbox, Upgraded), Error> {
-        let (deployment, Candidate { code, limits, destinations }) =
-            (state.machine_status().deployment, &self.candidate);
+        let deployment = state.machine_status().deployment;
+        let Candidate { code, limits, destinations } = &self.candidate;
         let code = Code { limits: limits.unwrap_or(deployment.limits), ..code.clone() };
         let declaration = replaced(state.view().outbox_status().declaration, destinations.as_deref());
         let mut sandbox = upload(&self.probe, self.fork(state, time), &code, &declaration)?;
@@ -231,17 +246,20 @@ impl Rehearsal {
     ) -> Result<Vec<Call>, Error> {
         let mut others = Vec::new();
         let running = |sandbox: &Sandbox, failures: &[Call]| -> Vec<Backfill> {
-            let has_failed =
-                |name: &String| failures.iter().any(|it| matches!(&it.kind, CallKind::Backfill(own, _) if own == name));
-            let backfills = sandbox.executor().view().outbox_status().backfills;
-            backfills.iter().filter(|it| !has_failed(&it.name) && (retries || !it.is_failing)).cloned().collect()
+            let has_failed = |name: &String| {
+                failures.iter().any(|call| matches!(&call.kind, CallKind::Backfill(failed, _) if failed == name))
+            };
+            let is_to_run = |backfill: &Backfill| !has_failed(&backfill.name) && (retries || !backfill.is_failing);
+            sandbox.executor().view().outbox_status().backfills.into_iter().filter(is_to_run).collect()
         };
         // This is enough for every backfill to pass twice over all keys, unless it adds keys without end.
         let mut budget = 2 * BACKFILLS_MAX * (sandbox.executor().store().len() as u64 + 1024);
-        while budget > 0
-            && let backfills @ [_, ..] = &running(sandbox, &upgrade.backfill_failures)[..]
-        {
-            let wait = if backfills.iter().all(|it| it.is_failing) { RETRY_INTERVAL } else { 1 };
+        while budget > 0 {
+            let backfills = running(sandbox, &upgrade.backfill_failures);
+            if backfills.is_empty() {
+                break;
+            }
+            let wait = if backfills.iter().all(|backfill| backfill.is_failing) { RETRY_INTERVAL } else { 1 };
             let tick = sandbox.tick_to(time, sandbox.executor().context().clock + wait);
             let (calls, _) = self.probe.block(sandbox, &[tick.encode()])?;
             budget = budget.saturating_sub(calls.len().max(1) as u64);

@@ -14,7 +14,8 @@ type Kind = (String, String, String);
 
 fn kind(destination: &str, request: &HttpRequest) -> Kind {
     let segments = request.path.split('?').next().unwrap_or_default().split('/');
-    let path = Vec::from_iter(segments.map(|it| if it.contains(|c: char| c.is_ascii_digit()) { "*" } else { it }));
+    let looks_like_id = |segment: &str| segment.contains(|character: char| character.is_ascii_digit());
+    let path: Vec<_> = segments.map(|segment| if looks_like_id(segment) { "*" } else { segment }).collect();
     (destination.to_owned(), request.method.clone(), path.join("/"))
 }
 
@@ -29,7 +30,8 @@ impl Samples {
     /// Takes a recorded call.
     pub fn add(&mut self, Call { answer, effects, .. }: &Call) {
         if let Some(answer) = answer
-            && let (Some(kind), Ok(response)) = (self.unanswered.remove(&answer.key.id), &answer.result)
+            && let Some(kind) = self.unanswered.remove(&answer.key.id)
+            && let Ok(response) = &answer.result
             && response.status / 100 == 2
             && (self.responses.len() < SAMPLES_MAX || self.responses.contains_key(&kind))
         {

@@ -12,7 +12,7 @@ use super::rehearsal::{Rehearsed, Traffic, Upgraded};
 use super::{Findings, Span, route_of};
 use crate::CallKind;
 use crate::probe::Call;
-use crate::text::{Shown, count, deadline, delivery, message_text, mismatch, stack};
+use crate::text::{Excerpt, count, deadline, delivery, message_text, mismatch, stack};
 
 const LABELS: [&str; 2] = ["recorded:", "new code:"];
 const PENDING_LABELS: [&str; 2] = ["old code:", "new code:"];
@@ -23,10 +23,12 @@ const CELL_BYTES: usize = 60;
 
 impl Display for Findings {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        match (&self.rehearsed, self.filter.call.and(self.calls.front())) {
-            (Some(rehearsed), _) => rehearsal(f, rehearsed),
-            (None, Some(call)) => detail(f, call),
-            (None, None) => list(f, self),
+        if let Some(rehearsed) = &self.rehearsed {
+            return rehearsal(f, rehearsed);
+        }
+        match self.calls.front() {
+            Some(call) if self.filter.call.is_some() => detail(f, call),
+            _ => list(f, self),
         }
     }
 }
@@ -37,39 +39,25 @@ pub(super) fn time(time: LogTime) -> String {
 }
 
 fn span(Span(span): Span) -> String {
-    span.map_or("no calls".into(), |[(first, since), (last, until)]| {
-        format!("calls {first} to {last}, from {} to {}", time(since), time(until))
-    })
+    let Some([(first, since), (last, until)]) = span else { return "no calls".into() };
+    format!("calls {first} to {last}, from {} to {}", time(since), time(until))
 }
 
 fn list(f: &mut Formatter<'_>, Findings { filter, replayed, matched, calls, .. }: &Findings) -> fmt::Result {
-    let cell = |bytes: &[u8]| Shown::up_to(bytes, CELL_BYTES).to_string();
-    let row = |call: &Call| {
-        let result = call.result.as_ref().map_or_else(|failure| failure.code.name(), |_| "ok").to_owned();
-        let mut row = vec![call.context.sequence.to_string(), time(call.context.log_time), caller(call), handler(call)];
-        match filter.key.as_ref().and_then(|key| call.effects.writes.get(key)) {
-            Some(write) => row.push(write.after.as_deref().map_or("(deleted)".into(), |it| Shown::new(it).to_string())),
-            None => {
-                let mut keys: Vec<String> = call.effects.writes.keys().take(LISTED_KEYS).map(|key| cell(key)).collect();
-                let more = call.effects.writes.len() - keys.len();
-                keys.extend((more > 0).then(|| format!("and {more} more")));
-                if keys.is_empty() && matches!(call.kind, CallKind::Repair(_)) {
-                    keys.extend(input(call).map(|input| format!("none: {}", cell(&input))));
-                }
-                row.extend([result, keys.join(", ")]);
-            }
+    if !calls.is_empty() {
+        let last: &[&str] = if filter.key.is_some() { &["NEW VALUE"] } else { &["RESULT", "CHANGED KEYS"] };
+        let header = ["CALL", "TIME", "CALLER", "HANDLER"].iter().chain(last).map(|&name| name.to_owned()).collect();
+        let mut rows: Vec<Vec<String>> = vec![header];
+        rows.extend(calls.iter().map(|call| row(call, filter.key.as_ref())));
+
+        let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+        let widths: Vec<usize> = (0..rows[0].len()).map(width).collect();
+        for row in &rows {
+            let line: String = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}  ")).collect();
+            writeln!(f, "{}", line.trim_end())?;
         }
-        row
-    };
-    let last: &[&str] = if filter.key.is_some() { &["NEW VALUE"] } else { &["RESULT", "CHANGED KEYS"] };
-    let header = ["CALL", "TIME", "CALLER", "HANDLER"].iter().chain(last).map(|&name| name.to_owned()).collect();
-    let rows: Vec<Vec<String>> = [header].into_iter().chain(calls.iter().map(row)).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..rows[0].len()).map(width).collect();
-    for row in rows.iter().filter(|_| !calls.is_empty()) {
-        let line: String = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}  ")).collect();
-        writeln!(f, "{}", line.trim_end())?;
     }
+
     write!(f, "Replayed {}. ", span(*replayed))?;
     match calls.len() as u64 {
         0 => writeln!(f, "None matches."),
@@ -80,16 +68,47 @@ fn list(f: &mut Formatter<'_>, Findings { filter, replayed, matched, calls, .. }
     }
 }
 
+/// Returns the cells of a call in a list. They end with the new value of `key`, or else with the result and the keys.
+fn row(call: &Call, key: Option<&Bytes>) -> Vec<String> {
+    let mut row = vec![call.context.sequence.to_string(), time(call.context.log_time), caller(call), handler(call)];
+    if let Some(write) = key.and_then(|key| call.effects.writes.get(key)) {
+        row.push(match &write.after {
+            Some(value) => Excerpt::new(value).to_string(),
+            None => "(deleted)".into(),
+        });
+        return row;
+    }
+
+    let result = match &call.result {
+        Ok(_) => "ok",
+        Err(failure) => failure.code.name(),
+    };
+    let cell = |bytes: &[u8]| Excerpt::up_to(bytes, CELL_BYTES).to_string();
+    let mut keys: Vec<String> = call.effects.writes.keys().take(LISTED_KEYS).map(|key| cell(key)).collect();
+    let more = call.effects.writes.len() - keys.len();
+    if more > 0 {
+        keys.push(format!("and {more} more"));
+    }
+    if keys.is_empty()
+        && matches!(call.kind, CallKind::Repair(_))
+        && let Some(input) = input(call)
+    {
+        keys.push(format!("none: {}", cell(&input)));
+    }
+    row.extend([result.to_owned(), keys.join(", ")]);
+    row
+}
+
 fn caller(call: &Call) -> String {
     match (call.caller.name(), call.caller.role()) {
         ("", role) => role.name().to_owned(),
-        (name, CallerRole::Write) => Shown::new(name.as_bytes()).to_string(),
-        (name, role) => format!("{} ({})", Shown::new(name.as_bytes()), role.name()),
+        (name, CallerRole::Write) => Excerpt::new(name.as_bytes()).to_string(),
+        (name, role) => format!("{} ({})", Excerpt::new(name.as_bytes()), role.name()),
     }
 }
 
 fn handler(call: &Call) -> String {
-    let shown = |bytes: &[u8]| Shown::up_to(bytes, CELL_BYTES).to_string();
+    let shown = |bytes: &[u8]| Excerpt::up_to(bytes, CELL_BYTES).to_string();
     match &call.kind {
         CallKind::Timer(name) => format!("timer {}", shown(name)),
         CallKind::Answer(destination, id) => format!("answer {destination}/{id}"),
@@ -104,10 +123,13 @@ fn handler(call: &Call) -> String {
 
 /// Returns what a call was given, if there is more to it than its handler.
 pub(super) fn input(call: &Call) -> Option<Bytes> {
-    let name =
-        |name: &Bytes| Timer::new(name.clone(), 0, 0).job().map_or(name.clone(), |job| format!("({job})").into());
+    let name = |name: &Bytes| match Timer::new(name.clone(), 0, 0).job() {
+        Some(job) => Bytes::from(format!("({job})")),
+        None => name.clone(),
+    };
     let names = |verb: &str, names: &[Bytes]| {
-        [verb.as_bytes(), &Vec::from_iter(names.iter().map(name)).join(&b", "[..])].concat()
+        let names: Vec<_> = names.iter().map(name).collect();
+        [verb.as_bytes(), &names.join(&b", "[..])].concat()
     };
     let condition = |guard: &Guard| match guard {
         Guard::Absent => &b"if absent, "[..],
@@ -138,7 +160,8 @@ pub(super) fn input(call: &Call) -> Option<Bytes> {
 }
 
 fn detail(f: &mut Formatter<'_>, call: &Call) -> fmt::Result {
-    let (Call { context, effects, logged, .. }, whole) = (call, |bytes| Shown::up_to(bytes, usize::MAX / 2));
+    let Call { context, effects, logged, .. } = call;
+    let whole = |bytes| Excerpt::up_to(bytes, usize::MAX / 2);
     writeln!(f, "Call {}: {}", context.sequence, handler(call))?;
     writeln!(f, "Time:     {}, in block {}", time(context.log_time), context.height)?;
     writeln!(f, "Caller:   {}", caller(call))?;
@@ -151,8 +174,12 @@ fn detail(f: &mut Formatter<'_>, call: &Call) -> fmt::Result {
         Err(cause) if cause.code != FailureCode::Rejected => writeln!(f, "Code:     version {}", context.version)?,
         _ => writeln!(f, "Code:     version {}, {} steps", context.version, call.steps)?,
     }
-    input(call).iter().try_for_each(|input| writeln!(f, "Input:    {}", Shown::up_to(input, usize::MAX / 2)))?;
-    call.answer.iter().filter_map(delivery).try_for_each(|delivery| writeln!(f, "Delivery: {delivery}"))?;
+    if let Some(input) = input(call) {
+        writeln!(f, "Input:    {}", Excerpt::up_to(&input, usize::MAX / 2))?;
+    }
+    if let Some(delivery) = call.answer.as_ref().and_then(delivery) {
+        writeln!(f, "Delivery: {delivery}")?;
+    }
     match &call.result {
         Ok(reply) if call.kind == CallKind::Request => writeln!(f, "Reply:    {}", whole(reply))?,
         Ok(count) if matches!(call.kind, CallKind::Repair(_)) => writeln!(f, "Affected: {}", whole(count))?,
@@ -165,6 +192,7 @@ fn detail(f: &mut Formatter<'_>, call: &Call) -> fmt::Result {
             failure(f, call, cause)?;
         }
     }
+
     for (key, write) in &effects.writes {
         writeln!(f, "Key:      {}", whole(key))?;
         for (label, value) in [("before:", &write.before), ("after:", &write.after)] {
@@ -179,15 +207,22 @@ fn detail(f: &mut Formatter<'_>, call: &Call) -> fmt::Result {
     }
     for (name, new) in &effects.schedules {
         let change = new.as_ref().map_or("cancelled".into(), |[cron, zone]| format!("set to {cron} in {zone}"));
-        writeln!(f, "Schedule: {} {}", whole(name), Shown::up_to(change.as_bytes(), usize::MAX / 2))?;
+        writeln!(f, "Schedule: {} {}", whole(name), Excerpt::up_to(change.as_bytes(), usize::MAX / 2))?;
     }
     for (id, message) in (effects.first_message..).zip(&effects.messages) {
         let text = message_text(message);
-        writeln!(f, "Message:  {}/{id} {}", message.destination, Shown::up_to(&text, usize::MAX / 2))?;
+        writeln!(f, "Message:  {}/{id} {}", message.destination, Excerpt::up_to(&text, usize::MAX / 2))?;
     }
-    effects.deadlines.iter().try_for_each(|&(id, delay_ms)| writeln!(f, "Deadline: {}", deadline(id, delay_ms)))?;
-    effects.backfills.iter().try_for_each(|(name, prefix)| writeln!(f, "Backfill: {name} of {}", whole(prefix)))?;
-    logged.messages.iter().try_for_each(|line| writeln!(f, "Log:      {line}"))
+    for &(id, delay_ms) in &effects.deadlines {
+        writeln!(f, "Deadline: {}", deadline(id, delay_ms))?;
+    }
+    for (name, prefix) in &effects.backfills {
+        writeln!(f, "Backfill: {name} of {}", whole(prefix))?;
+    }
+    for line in &logged.messages {
+        writeln!(f, "Log:      {line}")?;
+    }
+    Ok(())
 }
 
 /// Writes the rest of a line, and the stack below it.
@@ -251,9 +286,11 @@ fn upgrade(f: &mut Formatter<'_>, upgrade: &Upgraded) -> fmt::Result {
         writeln!(f, "Backfills: convert {}", count(upgrade.backfilled, "key", "keys"))?;
     }
     for call in &upgrade.backfill_failures {
-        let place = input(call).map_or("its end".into(), |key| format!("the key {}", Shown::new(&key)));
+        let place = input(call).map_or("its end".into(), |key| format!("the key {}", Excerpt::new(&key)));
         write!(f, "The {} fails at {place}: ", handler(call))?;
-        call.result.as_ref().err().map_or(Ok(()), |cause| failure(f, call, cause))?;
+        if let Err(cause) = &call.result {
+            failure(f, call, cause)?;
+        }
     }
     upgrade.unfinished.iter().try_for_each(|name| writeln!(f, "The backfill {name} does not end."))
 }
@@ -268,9 +305,11 @@ fn traffic(f: &mut Formatter<'_>, traffic: &Traffic) -> fmt::Result {
     }
     writeln!(f, "Traffic:   {}", span(traffic.compared))?;
     let Differences { differing, changes, .. } = &traffic.differences;
-    match count(*differing, "call", "calls") {
-        _ if *differing == 0 => writeln!(f, "\nNo reply, event, message or timer would differ.")?,
-        calls => writeln!(f, "\nThe replies, events, messages or timers of {calls} would differ:")?,
+    if *differing == 0 {
+        writeln!(f, "\nNo reply, event, message or timer would differ.")?;
+    } else {
+        let calls = count(*differing, "call", "calls");
+        writeln!(f, "\nThe replies, events, messages or timers of {calls} would differ:")?;
     }
     changes.iter().try_for_each(|changed| change(f, changed))?;
     rest(f, *differing, changes.len())?;
@@ -317,13 +356,21 @@ fn change(f: &mut Formatter<'_>, changed: &Changed) -> fmt::Result {
         (_, None) => write!(f, "  call {}, not with the new code: {}", call.context.sequence, handler(call))?,
         _ => write!(f, "  call {}: {}", call.context.sequence, handler(call))?,
     }
-    writeln!(f, "{}", input(call).map(|input| format!(" {}", Shown::new(&input))).unwrap_or_default())?;
+    if let Some(input) = input(call) {
+        write!(f, " {}", Excerpt::new(&input))?;
+    }
+    writeln!(f)?;
     mismatches(f, changed, LABELS)
 }
 
 fn mismatches(f: &mut Formatter<'_>, changed: &Changed, labels: [&str; 2]) -> fmt::Result {
-    changed.mismatches.iter().try_for_each(|found| mismatch(f, found, labels))?;
-    changed.rehearsed.iter().try_for_each(|call| stack(f, &call.logged.stack))
+    for found in &changed.mismatches {
+        mismatch(f, found, labels)?;
+    }
+    if let Some(call) = &changed.rehearsed {
+        stack(f, &call.logged.stack)?;
+    }
+    Ok(())
 }
 
 fn rest(f: &mut Formatter<'_>, total: u64, shown: usize) -> fmt::Result {
