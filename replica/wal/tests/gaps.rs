@@ -246,10 +246,9 @@ fn damaged_segment_header_is_rewritten() {
 
 #[test]
 fn flipped_bit_in_the_header_of_an_empty_last_segment_costs_nothing() {
-    let (batches, mut image) = small_log();
+    let (batches, image) = small_log();
     // A crash came after the header of the second segment was written, and the next start has sealed the first one.
-    image.get_mut(SECOND).unwrap()[DATA_AT..].fill(0);
-    let disk = MemDisk::of(image);
+    let disk = changed(&image, SECOND, |file| file[DATA_AT..].fill(0));
     assert_eq!(open(&disk).unwrap().assert_prefix(&batches), 4);
     let image = disk.killed();
 
