@@ -37,7 +37,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Refuses the replicas of any other service. By default, the client binds itself to the first one that responds.
+    /// Refuses the replicas of any other service. By default, the client uses the one that most endpoints name.
     pub fn service_id(mut self, service: ServiceId) -> Self {
         self.options.service_id = Some(service);
         self

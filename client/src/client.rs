@@ -29,7 +29,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct ClientOptions {
     /// The `host:port` addresses of replicas or of the service. If a name resolves to several addresses, all are used.
     pub endpoints: Vec<String>,
-    /// The identity of the expected service. If `None`, the client binds itself to the first service that responds.
+    /// The identity of the expected service. If `None`, the client uses the service that most endpoints name.
     pub service_id: Option<ServiceId>,
     /// How long a call waits for its outcome, including retries.
     pub timeout: Duration,

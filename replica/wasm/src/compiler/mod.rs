@@ -2,13 +2,13 @@
 
 mod child;
 mod files;
+mod lock;
 mod memory;
 #[cfg_attr(not(feature = "runtime"), path = "no_runtime.rs")]
 mod native;
 mod output;
 mod parent;
 mod split;
-mod turn;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;

@@ -13,8 +13,8 @@ use lockstep_types::CodeId;
 use lockstep_types::codec::Writer;
 use rustix::process::Signal;
 
+use super::lock::DirectoryLock;
 use super::output::{self, Output};
-use super::turn::DirectoryLock;
 use super::{Files, PartId, Program, child, known_parts, memory, native};
 use crate::error::printable;
 use crate::module::Module;

@@ -37,7 +37,7 @@ pub async fn survey(service: &ServiceOptions, timeout: Duration) -> Result<Vec<R
         while let Some(response) = requests.join_next().await {
             let (mut row, members) = response.map_err(CliError::failed)?;
             if let Some((genesis, epochs)) = &trusted {
-                agreement::hold_to_model(&mut row, genesis.service, epochs.history().newest());
+                agreement::apply_fault_model(&mut row, genesis.service, epochs.history().newest());
             }
             for member in &members {
                 let reporters = reports.entry(member.clone()).or_default();
@@ -109,7 +109,7 @@ async fn certify_members(
     epochs.update(&ahead).await.map_err(forked)?;
 
     for row in rows {
-        agreement::hold_to_history(row, epochs.service(), epochs.history());
+        agreement::apply_certified_membership(row, epochs.service(), epochs.history());
     }
     Ok(())
 }

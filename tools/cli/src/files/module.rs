@@ -50,7 +50,7 @@ pub fn read(path: &Path) -> Result<Module, CliError> {
 }
 
 /// Returns the `*.wasm` and `*.wasm.gz` files in the directory of `resource`, newest first.
-pub fn beside(resource: &Path) -> Vec<PathBuf> {
+pub fn modules_next_to(resource: &Path) -> Vec<PathBuf> {
     let parent = resource.parent().unwrap_or(Path::new(""));
     let entries = fs::read_dir(Path::new(".").join(parent)).into_iter().flatten().flatten();
     let is_module = |name: &str| name.ends_with(".wasm") || name.ends_with(".wasm.gz");

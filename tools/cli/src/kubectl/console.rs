@@ -9,7 +9,7 @@ use lockstep_api::resource::FaultModel;
 use tokio::sync::Mutex;
 
 use crate::CliError;
-use crate::commands::console::{ConsoleArgs, Observation, Site, serve};
+use crate::commands::console::{ConsoleArgs, Observation, ServiceSource, serve};
 use crate::connect::options::AdminOptions;
 use crate::kubectl::inspection::{Connection, diagnose, known_pods};
 use crate::kubectl::k8s::access::{Access, ClusterOptions};
@@ -21,11 +21,11 @@ const OBJECTS_INTERVAL: Duration = Duration::from_secs(5);
 pub async fn run(cluster: &ClusterOptions, args: ConsoleArgs) -> Result<(), CliError> {
     let access = cluster.access().await?;
     let name = access.service(cluster.service.as_deref()).await?.name_any();
-    serve(args.port, Box::new(ClusterSite { access, name, given: args.admin, cached: Mutex::default() })).await
+    serve(args.port, Box::new(ClusterSource { access, name, given: args.admin, cached: Mutex::default() })).await
 }
 
 /// A service on Kubernetes, as the console sees it.
-struct ClusterSite {
+struct ClusterSource {
     access: Access,
     name: String,
     /// The options from the command line, from which each new connection starts.
@@ -44,7 +44,7 @@ struct Cached {
     lacks_admin: Option<String>,
 }
 
-impl ClusterSite {
+impl ClusterSource {
     /// Reads the service's objects again. Takes over the connection of `old` if it still leads to the same pods.
     async fn read(&self, old: &mut Option<Cached>) -> Result<Cached, CliError> {
         let state = gather::gather(&self.access, self.access.service(Some(&self.name)).await?).await?;
@@ -88,7 +88,7 @@ impl ClusterSite {
     }
 }
 
-impl Site for ClusterSite {
+impl ServiceSource for ClusterSource {
     fn observe(&self) -> Pin<Box<dyn Future<Output = Result<Observation, CliError>> + Send + '_>> {
         Box::pin(async {
             let mut cached = self.cached.lock().await;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use lockstep_types::{FaultModel, Slot};
 
 use crate::local::directory::admin_directory;
-use crate::local::running::credentials_beside;
+use crate::local::running::credentials_next_to;
 use crate::text::{absolute, quoted};
 
 /// The replacement of a replica by a new one at the same address.
@@ -72,7 +72,7 @@ fn options(others: &[String], token: Option<&Path>) -> String {
         Some(directory) => options += &option("--tls", &directory),
         None => options += &option("--admin-token-file", token),
     }
-    if let Some(directory) = credentials_beside(token) {
+    if let Some(directory) = credentials_next_to(token) {
         options += &option("--credentials", &directory);
     }
     options

@@ -63,12 +63,12 @@ impl RunningService {
         }
         let wanted_code = fs::read_to_string(directory.join(WANTED_CODE)).ok().and_then(|text| text.parse().ok());
         let token = directory.join(TOKEN);
-        Some(RunningService { credentials: credentials_beside(&token), token, replicas, wanted_code })
+        Some(RunningService { credentials: credentials_next_to(&token), token, replicas, wanted_code })
     }
 }
 
 /// Returns the credentials directory of the Byzantine service that has this token file.
-pub fn credentials_beside(token: &Path) -> Option<PathBuf> {
+pub fn credentials_next_to(token: &Path) -> Option<PathBuf> {
     Some(token.with_file_name(CREDENTIALS)).filter(|directory| directory.is_dir())
 }
 

@@ -10,19 +10,19 @@
 //! | `session` | the connection to the service, and its last statuses |
 //! | `api` | the calls of the page |
 //! | `keys` | those of them that read and write the keys of each kind of machine |
-//! | `site` | what differs between `lockstep`, `lockstep dev` and the kubectl plugin |
+//! | `source` | what differs between `lockstep`, `lockstep dev` and the kubectl plugin |
 
 mod api;
 mod assets;
 mod keys;
 mod server;
 mod session;
-mod site;
+mod source;
 
 use clap::Args;
 
 pub use self::server::Console;
-pub use self::site::{Fault, FaultRequest, Faults, LocalSite, Observation, ProcessState, Site};
+pub use self::source::{Fault, FaultRequest, Faults, LocalSource, Observation, ProcessState, ServiceSource};
 use crate::connect::options::AdminOptions;
 use crate::output::print_raw;
 use crate::signals::Signals;
@@ -45,19 +45,19 @@ pub struct ConsoleArgs {
 /// As for [`serve`].
 pub async fn run(args: ConsoleArgs) -> Result<(), CliError> {
     args.admin.service.client()?;
-    serve(args.port, Box::new(LocalSite::new(args.admin))).await
+    serve(args.port, Box::new(LocalSource::new(args.admin))).await
 }
 
 /// Prints the console's address, and serves it until a signal arrives. It fails if the port is in use.
 #[must_use]
-pub fn serve(port: u16, site: Box<dyn Site>) -> Execution {
+pub fn serve(port: u16, source: Box<dyn ServiceSource>) -> Execution {
     Box::pin(async move {
         let console = Console::bind(port).await?;
         let mut signals = Signals::new()?;
         print_raw(format!("{}\n", console.url()).as_bytes())?;
         eprintln!("Open this address in a browser. Whoever has it acts with your credentials. Ctrl-C stops it.");
         tokio::select! {
-            never = console.serve(site, None) => match never {},
+            never = console.serve(source, None) => match never {},
             _ = signals.next() => Ok(()),
         }
     })

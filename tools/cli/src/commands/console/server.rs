@@ -19,7 +19,7 @@ use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::session::Session;
-use super::{Faults, Site, api, assets};
+use super::{Faults, ServiceSource, api, assets};
 use crate::CliError;
 
 /// The size limit of a request's body. It has room for two values of which every byte is escaped.
@@ -72,8 +72,8 @@ impl Console {
     }
 
     /// Serves requests until the future is dropped.
-    pub async fn serve(self, site: Box<dyn Site>, faults: Option<Faults>) -> Infallible {
-        let shared = Arc::new((self.gate, Session::new(site, faults)));
+    pub async fn serve(self, source: Box<dyn ServiceSource>, faults: Option<Faults>) -> Infallible {
+        let shared = Arc::new((self.gate, Session::new(source, faults)));
         let served = SmallServer::new(CONNECTIONS_MAX).serve(self.listener, move |request, seat| {
             let shared = Arc::clone(&shared);
             async move {
@@ -189,7 +189,7 @@ mod tests {
 
     struct Nowhere;
 
-    impl Site for Nowhere {
+    impl ServiceSource for Nowhere {
         fn observe(&self) -> Pin<Box<dyn Future<Output = Result<Observation, CliError>> + Send + '_>> {
             Box::pin(std::future::pending())
         }

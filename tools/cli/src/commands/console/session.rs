@@ -9,7 +9,7 @@ use lockstep_client::state::State;
 use lockstep_client::{AdminClient, Client};
 use lockstep_machine::MachineKind;
 
-use super::{Faults, Observation, Site};
+use super::{Faults, Observation, ServiceSource};
 use crate::CliError;
 use crate::connect::credentials;
 use crate::view::agreement;
@@ -18,7 +18,7 @@ use crate::view::agreement;
 const FRESH: Duration = Duration::from_millis(250);
 
 pub(super) struct Session {
-    site: Box<dyn Site>,
+    source: Box<dyn ServiceSource>,
     pub faults: Option<Faults>,
     /// Held while the statuses are fetched, with the time at which the last fetch began.
     observing: tokio::sync::Mutex<Option<Instant>>,
@@ -36,8 +36,8 @@ struct Cache {
 }
 
 impl Session {
-    pub fn new(site: Box<dyn Site>, faults: Option<Faults>) -> Self {
-        Session { site, faults, observing: tokio::sync::Mutex::default(), cache: Mutex::default() }
+    pub fn new(source: Box<dyn ServiceSource>, faults: Option<Faults>) -> Self {
+        Session { source, faults, observing: tokio::sync::Mutex::default(), cache: Mutex::default() }
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
@@ -55,7 +55,7 @@ impl Session {
         }
 
         let began = Instant::now();
-        let observation = Arc::new(self.site.observe().await?);
+        let observation = Arc::new(self.source.observe().await?);
         *last_began = Some(began);
 
         // A client stays with the service that it has met first, but `lockstep dev` may since run a new one.

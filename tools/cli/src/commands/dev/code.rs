@@ -164,7 +164,7 @@ impl CodeSource {
     fn candidates(&self) -> Vec<PathBuf> {
         match &self.module {
             Some(module) => vec![module.clone()],
-            None => module::beside(&self.resource),
+            None => module::modules_next_to(&self.resource),
         }
     }
 

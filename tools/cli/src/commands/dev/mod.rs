@@ -64,7 +64,7 @@ use crate::files::module::Target;
 use crate::files::resource;
 use crate::local::directory::{SECRETS, ServiceDir, admin_directory};
 use crate::local::ports::Ports;
-use crate::local::running::{SERVICES_DIR, credentials_beside};
+use crate::local::running::{SERVICES_DIR, credentials_next_to};
 use crate::text::{absolute, quoted};
 use code::CodeSource;
 use console::print_line;
@@ -408,7 +408,7 @@ fn print_environment(args: &DevArgs, fleet: &Fleet) {
     if args.data_dir.is_some() {
         // Other commands find the token automatically only in the default directory.
         print_line!("  export LOCKSTEP_ADMIN_TOKEN_FILE={}", quoted(absolute(&fleet.token).display()));
-        if let Some(directory) = credentials_beside(&fleet.token) {
+        if let Some(directory) = credentials_next_to(&fleet.token) {
             print_line!("  export LOCKSTEP_CREDENTIALS={}", quoted(absolute(&directory).display()));
         }
         if let Some(directory) = admin_directory(&fleet.directory) {

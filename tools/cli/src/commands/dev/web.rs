@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::console::print_event;
 use super::fleet::{Fleet, Process, ReportedHealth, StopReason};
-use crate::commands::console::{Console, Fault, FaultRequest, Faults, LocalSite, ProcessState};
+use crate::commands::console::{Console, Fault, FaultRequest, Faults, LocalSource, ProcessState};
 use crate::connect::options::{AdminOptions, ServiceOptions, TokenOptions};
 
 /// A running console. It stops when it is dropped.
@@ -36,12 +36,12 @@ impl Web {
             admin_token: None,
             is_unused: fleet.tls.is_some(),
         };
-        let site = Box::new(LocalSite::new(AdminOptions { service, token }).named(name));
+        let source = Box::new(LocalSource::new(AdminOptions { service, token }).named(name));
         let (request_sender, requests) = mpsc::channel(1);
         let (processes, process_receiver) = watch::channel(Vec::new());
         let faults = Faults { processes: process_receiver, requests: request_sender };
         let mut server = JoinSet::new();
-        server.spawn(async move { match console.serve(site, Some(faults)).await {} });
+        server.spawn(async move { match console.serve(source, Some(faults)).await {} });
         let web = Web { requests, processes, _server: server };
         web.publish(fleet);
         web

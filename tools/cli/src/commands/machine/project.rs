@@ -154,7 +154,7 @@ pub fn module_file() -> Result<PathBuf, CliError> {
         )));
     };
     let resource = Path::new(RESOURCE);
-    Ok(module::find(resource, target.id, &module::beside(resource))?.0)
+    Ok(module::find(resource, target.id, &module::modules_next_to(resource))?.0)
 }
 
 /// Returns the limits of the project in the current directory, or the defaults if there is no project.

@@ -50,7 +50,7 @@ pub fn liars_max(rows: &[Row]) -> usize {
 }
 
 /// Applies the fault model and the f that certificates prove to a replica of `service`.
-pub fn hold_to_model(row: &mut Row, service: ServiceId, known: &Configuration) {
+pub fn apply_fault_model(row: &mut Row, service: ServiceId, known: &Configuration) {
     if row.status().is_some_and(|status| status.service == Some(service)) {
         row.byzantine = true;
         row.known_liars_max = known.liars_max();
@@ -59,9 +59,9 @@ pub fn hold_to_model(row: &mut Row, service: ServiceId, known: &Configuration) {
 
 /// Replaces a replica's membership by the newest certified one, or drops it if it claims a later one. Counting reports
 /// is not enough, because removed replicas can join the f faulty voters.
-pub fn hold_to_history(row: &mut Row, service: ServiceId, history: &History) {
+pub fn apply_certified_membership(row: &mut Row, service: ServiceId, history: &History) {
     let newest = history.newest();
-    hold_to_model(row, service, newest);
+    apply_fault_model(row, service, newest);
     let Ok(status) = &mut row.response else { return };
 
     let Some(claimed) = status.membership.take() else { return };
@@ -113,7 +113,7 @@ pub fn reconcile(rows: &mut [Row]) {
     // Replicas of other services are discarded first, so that their reports do not count below.
     if let Some(genesis) = genesis(rows).cloned() {
         for row in rows.iter_mut() {
-            hold_to_genesis(row, &genesis);
+            apply_genesis(row, &genesis);
         }
     }
 
@@ -267,7 +267,7 @@ fn members(rows: &[Row], configuration: &Configuration) -> Vec<MemberStatus> {
 }
 
 /// Discards the status of a replica that does not belong to the service of `genesis`.
-fn hold_to_genesis(row: &mut Row, genesis: &Genesis) {
+fn apply_genesis(row: &mut Row, genesis: &Genesis) {
     let Ok(status) = &mut row.response else { return };
     match (&status.genesis, status.service) {
         (None, None) => {}

@@ -132,7 +132,7 @@ fn two_of_seven_voters_confirm_neither_an_old_nor_an_invented_membership() {
         for row in &mut rows {
             lie(row.response.as_mut().expect("a reachable replica"));
             row.byzantine = false;
-            hold_to_history(row, seven.service, &History::new(&seven));
+            apply_certified_membership(row, seven.service, &History::new(&seven));
         }
         reconcile(&mut rows);
         assert!(require_membership(&rows).is_err() && liars_max(&rows) == 2);
@@ -143,7 +143,7 @@ fn two_of_seven_voters_confirm_neither_an_old_nor_an_invented_membership() {
 fn membership_needs_a_certificate_however_many_report_it() {
     let (mut rows, genesis) = (healthy(), genesis_of_four());
     rows[2..].iter_mut().for_each(|row| invent_member(row.response.as_mut().expect("a reachable replica")));
-    rows.iter_mut().for_each(|row| hold_to_history(row, genesis.service, &History::new(&genesis)));
+    rows.iter_mut().for_each(|row| apply_certified_membership(row, genesis.service, &History::new(&genesis)));
     reconcile(&mut rows);
     assert_eq!(require_membership(&rows).expect("two voters").configuration, genesis.configuration());
 }

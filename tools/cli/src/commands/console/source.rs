@@ -38,29 +38,29 @@ impl Observation {
 }
 
 /// The place where a service runs.
-pub trait Site: Send + Sync + 'static {
+pub trait ServiceSource: Send + Sync + 'static {
     /// Finds the replicas and diagnoses them. A service that is down is not an error.
     fn observe(&self) -> Pin<Box<dyn Future<Output = Result<Observation, CliError>> + Send + '_>>;
 }
 
 /// A service at given endpoints.
 #[derive(Debug)]
-pub struct LocalSite {
+pub struct LocalSource {
     name: Option<String>,
     admin: Mutex<AdminOptions>,
 }
 
-impl LocalSite {
+impl LocalSource {
     pub fn new(admin: AdminOptions) -> Self {
-        LocalSite { name: None, admin: Mutex::new(admin) }
+        LocalSource { name: None, admin: Mutex::new(admin) }
     }
 
     pub fn named(self, name: String) -> Self {
-        LocalSite { name: Some(name), ..self }
+        LocalSource { name: Some(name), ..self }
     }
 }
 
-impl Site for LocalSite {
+impl ServiceSource for LocalSource {
     fn observe(&self) -> Pin<Box<dyn Future<Output = Result<Observation, CliError>> + Send + '_>> {
         Box::pin(async {
             let mut admin = self.admin.lock().await;
