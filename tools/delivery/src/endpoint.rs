@@ -104,7 +104,8 @@ impl Endpoint {
         let mut request =
             self.template.request(message).map_err(|cause| ExchangeError::Permanent(Setback::new(cause, false)))?;
         if let Some(token) = token {
-            request.headers_mut().append(AUTHORIZATION, token.authorization.clone());
+            // Like a secret header, the token replaces a header that the machine has set.
+            request.headers_mut().insert(AUTHORIZATION, token.authorization.clone());
         }
         let mut response = self.connections.exchange(request, deadline).await?;
 

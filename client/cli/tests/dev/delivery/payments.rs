@@ -100,12 +100,13 @@ fn token_is_renewed_under_the_same_key_and_never_shown() {
     let app = App::new(single(), &[pay]);
     write_client(&app, ".lockstep/app/secrets");
     let mut dev = app.start();
-    app.call("send pay /charges - x");
+    app.call("header Authorization forged pay /charges - x");
     dev.wait_for("cannot get an OAuth token: status 400 (invalid_client [redacted])");
     assert_eq!(app.answers(1), ["1 200 Bearer [redacted]"]);
     let (tokens, charges): (Vec<_>, Vec<_>) = mock.requests(0).into_iter().partition(|it| it.path == "/token");
     assert_eq!(tokens[0].body, "grant_type=client_credentials&client_id=shop&client_secret=s3cret%2F%2B");
     assert_eq!((tokens.len(), charges.last().unwrap().attempt), (3, charges.len()));
+    assert_eq!(charges[0].header("authorization"), "Bearer token-1");
 }
 
 /// Returns a service that runs the order example.
