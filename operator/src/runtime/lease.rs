@@ -6,7 +6,7 @@
 //! The kube-lease-manager crate (0.13) is not used because it frees an expired lease with an unconditional patch. That
 //! patch can evict a process that acquired the lease in between, which then keeps working until its next renewal.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::{Lease as KubernetesLease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -14,6 +14,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, PostParams};
 use kube::core::ObjectMeta;
 use kube::{Client, ResourceExt};
+use tokio::time::Instant;
 
 /// The time after which a lease that is not renewed expires. A candidate measures it on its own clock, from when it
 /// first saw the last renewal.
@@ -64,19 +65,25 @@ impl LeaderElector {
     /// Keeps renewing the lease. Returns when the lease is lost, after which this process must stop.
     pub async fn hold(&self) {
         let mut renewed = Instant::now();
-        while renewed.elapsed() < DEADLINE {
-            // After a failure, the holder retries sooner, so that it gets several attempts before the deadline.
-            let pause = if renewed.elapsed() < PERIOD { PERIOD } else { Duration::from_secs(1) };
-            tokio::time::sleep(pause).await;
+        // The deadline also cuts off an attempt that is under way.
+        while let Ok(Some(started)) = tokio::time::timeout_at(renewed + DEADLINE, self.next_renewal()).await {
+            renewed = started;
+        }
+    }
 
-            // A candidate counts from a later moment than this one, so the holder never overestimates its time.
+    /// Renews the lease after a pause, and returns when the successful attempt started. A candidate counts from a later
+    /// moment, so the holder never overestimates its time. Returns `None` if another process holds the lease.
+    async fn next_renewal(&self) -> Option<Instant> {
+        tokio::time::sleep(PERIOD).await;
+        loop {
             let started = Instant::now();
             match tokio::time::timeout(PERIOD, self.renew()).await {
-                Ok(Ok(true)) => renewed = started,
-                Ok(Ok(false)) => return,
+                Ok(Ok(is_holder)) => return is_holder.then_some(started),
                 Ok(Err(error)) => tracing::warn!(%error, "failed to renew the lease; retrying"),
                 Err(_) => tracing::warn!("lease renewal timed out; retrying"),
             }
+            // The holder retries soon, so that it gets several attempts before the deadline.
+            tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
 
@@ -194,8 +201,14 @@ mod tests {
         assert!(expired(&mut last_seen, "2", start + DURATION * 2 + Duration::from_millis(1)));
     }
 
-    #[test]
-    fn holder_stops_before_a_candidate_takes_over() {
+    #[tokio::test(start_paused = true)]
+    async fn holder_stops_before_a_candidate_takes_over() {
+        type Response = Result<http::Response<kube::client::Body>, kube::Error>;
+        let silent_server = tower::service_fn(|_| std::future::pending::<Response>());
+        let elector = LeaderElector::new(Client::new(silent_server, "apps"), "apps", "lease", "holder");
+        let start = Instant::now();
+        elector.hold().await;
+        assert_eq!(start.elapsed(), DEADLINE);
         assert!(DEADLINE + PERIOD <= DURATION);
     }
 }
