@@ -173,7 +173,7 @@ impl Features {
             self.code.recheck(),
             destinations,
             self.delivery.recheck(),
-            self.backup.recheck,
+            self.backup.recheck(),
             self.zones.recheck(),
             self.web.recheck(),
             self.sites_recheck,

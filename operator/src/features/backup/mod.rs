@@ -56,10 +56,19 @@ const AFTER_STEP: Duration = Duration::from_millis(200);
 /// What the operator remembers about the backups of one service. It only saves time and requests.
 #[derive(Debug, Default)]
 pub struct State {
-    /// The delay after which the service should be reconciled again.
-    pub recheck: Option<Duration>,
+    /// The delay after which the backups need their next step.
+    backup_recheck: Option<Duration>,
+    /// The delay after which the restore needs its next step.
+    restore_recheck: Option<Duration>,
     /// True once the Job of a completed restore is known to be gone.
     restore_job_is_gone: bool,
+}
+
+impl State {
+    /// Returns the delay after which the service should be reconciled again.
+    pub fn recheck(&self) -> Option<Duration> {
+        [self.backup_recheck, self.restore_recheck].into_iter().flatten().min()
+    }
 }
 
 /// The backups' part of the service's status.
@@ -93,6 +102,7 @@ pub async fn step(
     is_restoring: bool,
     state: &mut State,
 ) -> Report {
+    state.backup_recheck = None;
     // The summary outlives `spec.backup` until the archiver is gone.
     if service.backup.is_none() && service.status.backup.is_none() && !context.backups.has_unfinished(service) {
         return Report::default();
@@ -189,7 +199,7 @@ async fn advance(
             (Some(_), None) => Vec::new(),
             (None, _) => plan::plan(service, backups, job.as_ref().map(|job| &job.progress), is_available, now),
         };
-        state.recheck = if steps.is_empty() { job.map(|job| job.recheck()) } else { Some(AFTER_STEP) };
+        state.backup_recheck = if steps.is_empty() { job.map(|job| job.recheck()) } else { Some(AFTER_STEP) };
         cluster.carry_out(backups, steps).await
     };
     match result.await {
@@ -197,7 +207,7 @@ async fn advance(
         // The steps were planned from outdated objects, and the next reconcile plans again.
         Err(error) if error.is_conflict() => Ok(()),
         Err(error) => {
-            state.recheck = None;
+            state.backup_recheck = None;
             // A manual backup of a service without `spec.backup` has no other place for the error.
             let started = current.filter(|backup| backup.phase() != Phase::Pending);
             let note: Option<Step> = started.and_then(|backup| plan::note(backup, Some(explain(&error))));

@@ -94,7 +94,7 @@ pub async fn step(
     knows_destinations: bool,
     state: &mut State,
 ) -> Option<Report> {
-    state.recheck = None;
+    state.restore_recheck = None;
     let was_completed = recorded_phase(service) == Some(RestorePhase::Completed);
     if was_completed && state.restore_job_is_gone {
         return Some(Report::completed(service));
@@ -153,7 +153,7 @@ async fn run(
         Some(Change::Delete) => cluster.delete::<Job>(&name).await?,
         None => {}
     }
-    state.recheck = recheck;
+    state.restore_recheck = recheck;
     Ok(report)
 }
 

@@ -55,6 +55,21 @@ async fn restore_starts_only_after_the_destinations_are_declared() {
 }
 
 #[tokio::test]
+async fn idle_backups_do_not_delay_the_next_step_of_a_restore() {
+    let service = Service { backup: with("backup: {S3}").backup, ..with("restore: {S3}") };
+    let api = consenting(|method: &str, path: &str| match method {
+        "POST" => Reply::Ok(json!({"metadata": {}})),
+        _ if path.contains("/replicatedservicebackups") => Reply::Ok(json!({"metadata": {}, "items": []})),
+        _ => Reply::NotFound,
+    });
+    let (context, observed, mut state) = (api.context(), conditions::tests::observed(3), State::default());
+    backup::restore::step(&context, &service, &observed, true, &mut state).await;
+    let recheck = state.recheck().expect("the Job has just been created");
+    backup::step(&context, &service, &observed, true, &mut state).await;
+    assert_eq!(state.recheck(), Some(recheck));
+}
+
+#[tokio::test]
 async fn older_installation_is_reported_with_its_remedy() {
     let forbidden = Reply::Failure(403, "Forbidden", "User \"operator\" cannot list resource".into());
     for (reply, remedy) in [(Reply::NotFound, "upgrade charts/lockstep-crds"), (forbidden, "upgrade charts/lockstep,")]
