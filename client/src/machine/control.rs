@@ -90,7 +90,7 @@ async fn send_signed(client: &Client, request: Bytes, is_admin: bool, retry: &Re
     }
 }
 
-/// Tries the replicas of a crash-tolerant service in turn, until one has a result or refuses the request for good.
+/// Tries the replicas of a crash-tolerant service in turn, until one has a result or a final refusal.
 async fn send_unsigned(
     client: &Client,
     token: Option<&str>,
@@ -122,7 +122,7 @@ async fn send_unsigned(
 
             match status.code() {
                 Code::DeadlineExceeded | Code::Cancelled => attempt_timeout = attempt_timeout.saturating_mul(2),
-                // Only the client's own service can refuse the request for good.
+                // Only a refusal by the client's own service is final.
                 _ if !replica.has_sent(&status) => {}
                 Code::PermissionDenied | Code::Unauthenticated => {
                     return Err(MachineError::Failed(denial::from_status(&status)));

@@ -77,7 +77,7 @@ impl Replicas {
         pass
     }
 
-    /// Makes an idempotent call on one replica after another, until it succeeds or fails for good.
+    /// Makes an idempotent call on one replica after another, until it succeeds or an error is final.
     pub async fn call<T, F>(&self, limits: Limits, call: impl Fn(AdminClient) -> F) -> Result<T, ServiceAdminError>
     where
         F: Future<Output = Result<T, AdminError>>,

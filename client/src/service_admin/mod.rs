@@ -199,7 +199,7 @@ impl ServiceAdmin {
     /// The wait has no limit, so drop the future to end it. The service may then still activate the code.
     ///
     /// # Errors
-    /// See [`ServiceAdminError`]. Each response of the service starts the timeout anew.
+    /// See [`ServiceAdminError`]. Each response of the service restarts the timeout.
     pub async fn activate_code(
         &self,
         id: CodeId,

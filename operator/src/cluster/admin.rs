@@ -109,7 +109,7 @@ impl Admin {
         result.map_err(signed_error)
     }
 
-    /// Creates the client for admin calls. It does not retry, because the next reconcile decides anew.
+    /// Creates the client for admin calls. It does not retry, because the next reconcile decides again.
     fn connect(&self) -> Result<ServiceAdmin, Error> {
         let admin = match self {
             Admin::Direct(link) => {

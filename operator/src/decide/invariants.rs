@@ -33,7 +33,7 @@ pub fn check(service: &Service, observed: &Observed, history: &History, hold: Op
         Action::Adopt(keys) => {
             for key in keys {
                 let ownership = Ownership::of(service, observed.objects[key].metadata());
-                debug_assert_eq!(ownership, Ownership::Orphan, "{key} is adopted, but is no orphan");
+                debug_assert_eq!(ownership, Ownership::Orphan, "{key} is adopted, but is not an orphan");
             }
         }
         Action::RecordGenesis { adopted, .. } => {

@@ -168,7 +168,7 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
     if let Some(wait) = sites::before_restart(service, genesis, observed) {
         return Some(Decision::Wait(wait));
     }
-    // A single voter has nobody to transfer its leadership to.
+    // A single voter has no peer to transfer its leadership to.
     if ready_voters == 1
         && let [ordinal] = ready[..]
     {

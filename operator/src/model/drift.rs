@@ -53,7 +53,7 @@ fn missing(path: &str, desired: &Value, found: &Value) -> Option<String> {
         }
         (desired, found) if desired == found || (is_empty(desired) && is_empty(found)) => None,
         (Value::String(desired), Value::String(found)) => {
-            // Kubernetes normalizes quantities, so 1Gi and 1024Mi are no drift.
+            // Kubernetes normalizes quantities, so 1Gi and 1024Mi count as equal.
             let desired_amount = Amount::parse(desired);
             let is_same_amount = desired_amount.is_some() && desired_amount == Amount::parse(found);
             if is_same_amount { None } else { Some(path.to_owned()) }

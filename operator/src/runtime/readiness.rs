@@ -41,7 +41,7 @@ impl ReadinessCheck {
         let (namespace, name) = self.lease.as_ref()?;
         let leases = Api::<Lease>::namespaced(self.client.clone(), namespace);
         match leases.get_opt(name).await {
-            // A missing Lease is no obstacle, because the first candidate creates it.
+            // The Lease may be missing, because the first candidate creates it.
             Ok(_) => None,
             Err(_) => Some("the operator cannot read its Lease; check its role"),
         }

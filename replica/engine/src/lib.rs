@@ -22,8 +22,8 @@
 //!
 //! The [`engine`] module routes events to components, and to the `model`, which owns the service's consensus. A
 //! component owns its state and receives read-only access to whatever else it needs. It appends messages, jobs and
-//! replies to an output buffer, and it returns anything that it needs from consensus or from another component. Only the
-//! engine acts on those return values.
+//! replies to an output buffer, and it returns anything that it needs from consensus or from another component. Only
+//! the engine acts on those return values.
 //!
 //! | Component | Responsibility |
 //! |---|---|

@@ -16,7 +16,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(3);
 pub struct StreamHealth {
     /// The start of the current outage, during which this replica cannot deliver new events.
     outage_since: Option<Instant>,
-    /// Whether the lack of a leader is no outage.
+    /// Whether the stream stays healthy without a leader.
     ignores_leader: bool,
     /// Whether it is an outage that the replica refuses reads.
     needs_reads: bool,

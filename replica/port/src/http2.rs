@@ -346,7 +346,7 @@ impl Server {
             self.timer = None;
         }
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
-        // A timer that has already expired wakes nobody.
+        // A timer that has already expired wakes no task.
         if timer.as_mut().poll(cx).is_ready() {
             cx.waker().wake_by_ref();
         }

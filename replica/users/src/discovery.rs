@@ -39,8 +39,8 @@ pub fn url(issuer: &str) -> Result<String, String> {
     Ok(format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')))
 }
 
-/// Returns true if nobody on the network can alter the response from a URL with this scheme and host. Whoever can
-/// change the keys on their way can act as any user.
+/// Returns true if the network cannot alter the response from a URL with this scheme and host. An attacker who changed
+/// the keys on their way could act as any user.
 ///
 /// Plaintext is allowed only to this machine, and only if the caller knows that the issuer runs there too.
 pub fn is_protected(scheme: &str, host: &str, is_issuer_local: bool) -> bool {

@@ -58,7 +58,7 @@ async fn label_if_unused(cluster: &Cluster<'_>, object: Shared<'_>) -> Result<bo
     }
 }
 
-/// Returns true if a claim has no data, will start empty, and belongs to nobody.
+/// Returns true if a claim has no data, will start empty, and has no owner.
 fn is_unused(claim: &PersistentVolumeClaim) -> bool {
     let spec = claim.spec.clone().unwrap_or_default();
     let has_source = spec.data_source.is_some() || spec.data_source_ref.is_some() || spec.selector.is_some();

@@ -94,7 +94,7 @@ fn keep_witnesses(remote: &mut BTreeMap<RemotePod, StatusReport>, genesis: &Gene
 fn strangers(observed: &Observed, service: Option<(&Genesis, &Configuration)>) -> BTreeSet<usize> {
     let reports = &observed.details.reports;
     let recorded_identity = |ordinal: &usize| observed.claims.get(ordinal).and_then(|claim| claim.replica);
-    // A pod whose claim records no identity yet may report any that nobody else has, had or asks for.
+    // A pod whose claim records no identity yet may report any that no other pod has, had or asks for.
     let is_taken = |ordinal: &usize, id: ReplicaId| {
         let is_on_a_claim = observed.claims.values().any(|claim| claim.replica == Some(id));
         let mut other_new_pods =

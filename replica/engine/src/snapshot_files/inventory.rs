@@ -7,8 +7,8 @@
 //! name. The list may be incomplete, and a replica can run without it. The file is one sector that is overwritten in
 //! place, which works even on a full disk. It holds the format version, one line per name, zero padding and a digest.
 //!
-//! A line may be a mark ([`stand_in_mark`], [`UNKNOWN_LOSS_MARK`]) instead of a name. Releases up to 0.1.2 report a mark
-//! once as a missing file.
+//! A line may be a mark ([`stand_in_mark`], [`UNKNOWN_LOSS_MARK`]) instead of a name. Releases up to 0.1.2 report a
+//! mark once as a missing file.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -70,7 +70,7 @@ impl Passwords {
     async fn turn(&self, line: Line) -> OwnedMutexGuard<()> {
         let front = {
             let mut lines = lock(&self.lines);
-            // Before the map grows, it forgets the lines in which nobody waits.
+            // Before the map grows, it forgets the queues that are empty.
             if lines.len() == lines.capacity() {
                 lines.retain(|_, front| front.strong_count() > 0);
             }

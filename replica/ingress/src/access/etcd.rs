@@ -192,7 +192,7 @@ impl<'a> Rights<'a> {
         let prefix = grant.and_then(|grant| grant.prefixes().iter().find(|prefix| key.starts_with(prefix)));
         let prefix_end = prefix.map(|prefix| Scan::prefix(prefix.clone()).end);
         let user_end = if let User::Limited(user) = &self.user { user.write_end(key) } else { None };
-        // The certificate and the user must both permit a key, so the lower end counts. An empty end is no bound.
+        // The certificate and the user must both permit a key, so the lower end counts. An empty end is unbounded.
         Ok([prefix_end, user_end].into_iter().flatten().filter(|end| !end.is_empty()).min())
     }
 }

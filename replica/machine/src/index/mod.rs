@@ -195,7 +195,7 @@ impl Indexes {
             return Err(cannot_index(index, "its fields and its key together are larger than 4 KiB"));
         }
         let must_be_unique = index.definition.is_unique && !head.has_null;
-        // The record's own entry is no duplicate. A build finds it if a call has written the record meanwhile.
+        // The record's own entry is not a duplicate. A build finds it if a call has written the record meanwhile.
         if must_be_unique && self.tables.under(&head.bytes).any(|(other, _)| other != entry) {
             let Definition { name, fields, .. } = &index.definition;
             let fields = fields.join(" and ");

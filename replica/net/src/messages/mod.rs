@@ -103,7 +103,7 @@ impl Messages {
             return Ok(None);
         }
 
-        // The timeout starts anew with the first byte of each message.
+        // The timeout restarts with the first byte of each message.
         self.is_timed = true;
         self.timer = None;
         let start = self.rest.clone();

@@ -1,7 +1,8 @@
 //! The time for which a connection may rely on the certificate that its other end presented.
 //!
 //! TLS verifies a certificate only in the handshake, but a connection can last for months. Each connection therefore
-//! holds a [`CertificateLease`], whose chain is verified again when a certificate in it expires or the certificate files change.
+//! holds a [`CertificateLease`], whose chain is verified again when a certificate in it expires or the certificate
+//! files change.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};

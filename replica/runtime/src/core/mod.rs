@@ -435,7 +435,7 @@ impl<D: Disk> Core<D> {
             if is_traced {
                 self.trace.sent(&outgoing);
             }
-            // The engine is told of a dropped `Forward`, because the leader has certainly not received that request.
+            // The engine learns of a dropped `Forward`, because the leader has certainly not received that request.
             let event_if_dropped = match &outgoing.message {
                 PeerMessage::Forward { id, .. } => Some(Event::Unsent(outgoing.to, *id)),
                 _ => None,

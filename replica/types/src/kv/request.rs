@@ -198,7 +198,7 @@ impl Scan {
             *last += 1;
         }
         let after = Bytes::from(after);
-        // An empty end is no bound.
+        // An empty end is unbounded.
         let is_narrower = self.end.is_empty() || (!after.is_empty() && after < self.end);
         if is_narrower {
             self.end = after;

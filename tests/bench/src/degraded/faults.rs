@@ -54,7 +54,7 @@ pub(super) fn confine_execution(replica: &Process, niceness: u8) -> Result<(), B
     run(Command::new("renice").args(["-n", &niceness.to_string(), "-p", &thread]))
 }
 
-/// Returns whether [`with_delayed_syncs`] can work here. Most systems let only root trace a process that it did not start.
+/// Returns whether [`with_delayed_syncs`] can work here. On most systems, only root can attach to a process.
 pub(super) fn can_delay_syncs() -> bool {
     rustix::process::geteuid().is_root() && run(Command::new("strace").arg("--version")).is_ok()
 }

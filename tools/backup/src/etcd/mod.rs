@@ -182,7 +182,7 @@ pub async fn import(
 
     let imported = draft.import(target, options.numbering, progress).await?;
 
-    // The import has succeeded, so a source that no longer answers is no error.
+    // The import has succeeded, so a source that no longer answers is not an error.
     let Ok((source_revision, granted)) = futures::future::try_join(source.revision(), source.leases()).await else {
         return Ok(Imported { source_revision: None, missed_leases: 0, ..imported });
     };

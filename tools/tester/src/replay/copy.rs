@@ -134,7 +134,7 @@ impl ServiceCopy {
             pairs.push((Some(call), own));
         }
         for own in rehearsed {
-            // Retries run at other times than the service's, so a repeated failure is no difference.
+            // Retries run at other times than the service's, so a repeated failure is not a difference.
             if own.result.is_err()
                 && let Some(name) = retried_as(&own.kind)
             {

@@ -125,7 +125,7 @@ fn decide(
         }
     }
 
-    // An unreachable member delays the activation only if the ready voters are no quorum.
+    // An unreachable member delays the activation only if the ready voters do not form a quorum.
     let ready_voters = voters.iter().filter(|(_, readiness)| *readiness == Readiness::Ready).count();
     if ready_voters < quorum {
         waiting.extend(unreachable);

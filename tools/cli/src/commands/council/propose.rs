@@ -60,7 +60,7 @@ pub async fn propose(
     let name = args.file.display();
     let number = status.passed + 1;
 
-    // An existing file is extended, if it holds the service's next proposal and nobody has approved that yet.
+    // An existing file is extended, if it holds the service's next proposal and that has no approval yet.
     let mut requests = Vec::new();
     let mut extended = None;
     if args.file.exists() {
