@@ -199,6 +199,7 @@ impl<D: Disk> Engine<D> {
             )),
         };
 
+        snapshots.add_missing_checksums(&*disk, &listed)?;
         // A replica that has lost blocks may not know the current members.
         let is_dispensable = if is_recovering { log.was_dispensable() } else { model.is_dispensable() };
         let reservation = log.initial_reservation(is_dispensable);

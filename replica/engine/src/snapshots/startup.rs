@@ -102,10 +102,6 @@ impl Snapshots {
         for (file, condition) in bases.chain(complete) {
             match read_manifest(disk, file, condition, self.spec.genesis.service, may_lack_checksum) {
                 Ok(manifest) => {
-                    // This start adds the files by which the next one would require the checksum.
-                    if may_lack_checksum {
-                        with_context("write", file, disk.replace(file, &manifest.to_file()))?;
-                    }
                     let is_fenced = fence.is_some_and(|fence| manifest.block.height >= fence.block);
                     let condition = if is_fenced { condition.suspected() } else { condition };
                     self.catalog.add_found(Snapshot::new(manifest), condition);
@@ -251,6 +247,27 @@ impl Snapshots {
         self.catalog.set_base(base, agreed)
     }
 
+    /// Gives the manifests among `files` their checksums, if the directory has the earliest layout. This must wait until
+    /// startup knows that no newer release owns the directory, and precede the files of later layouts.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn add_missing_checksums(&self, disk: &impl Disk, files: &[String]) -> Result<(), SnapshotError> {
+        if !has_earliest_layout(files) {
+            return Ok(());
+        }
+        for file in files {
+            let Some(condition) = condition_of(file) else { continue };
+            match read_manifest(disk, file, condition, self.spec.genesis.service, true) {
+                Ok(manifest) => with_context("write", file, disk.replace(file, &manifest.to_file()))?,
+                Err(error @ SnapshotError::Disk { .. }) => return Err(error),
+                // `open` has recorded the damage.
+                Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
     /// Adds all manifests and the mark to the inventory. This must wait until startup knows that no newer release owns
     /// the directory.
     pub fn complete_inventory(&self, disk: &impl Disk) {
@@ -321,13 +338,7 @@ pub(crate) fn read_all_manifests(disk: &impl Disk, service: ServiceId) -> Result
     let files = with_context("list", "the data directory", disk.list())?;
     let may_lack_checksum = has_earliest_layout(&files);
     for file in files {
-        let condition = if manifest::is_manifest(&file) {
-            Condition::Complete
-        } else if manifest::is_base_manifest(&file) {
-            Condition::ManifestOnly
-        } else {
-            continue;
-        };
+        let Some(condition) = condition_of(&file) else { continue };
         match read_manifest(disk, &file, condition, service, may_lack_checksum) {
             Ok(manifest) => {
                 manifests.insert(manifest.block.height, manifest);
@@ -337,6 +348,14 @@ pub(crate) fn read_all_manifests(disk: &impl Disk, service: ServiceId) -> Result
         }
     }
     Ok(manifests.into_values().collect())
+}
+
+/// Returns the condition of the snapshot whose manifest has this name, or `None` for another kind of file.
+fn condition_of(file: &str) -> Option<Condition> {
+    if manifest::is_manifest(file) {
+        return Some(Condition::Complete);
+    }
+    manifest::is_base_manifest(file).then_some(Condition::ManifestOnly)
 }
 
 /// Returns whether a directory is older than the checksums of manifests. The files named here came with those or later.

@@ -358,7 +358,7 @@ fn corrupt_fence_file_is_reported_and_its_copy_used() {
 }
 
 #[test]
-fn scrub_rewrites_manifest_that_lost_its_digest() {
+fn manifest_that_lost_its_digest_is_repaired() {
     let mut group = Group::start_with(3, scrubbing());
     group.write(40);
     group.until_quiescent();
@@ -367,5 +367,5 @@ fn scrub_rewrites_manifest_that_lost_its_digest() {
     fs::write(group.folder(2).join(manifest.file()), manifest.encode()).unwrap();
     group.up(2);
     group.until("the damage is reported", |group| group.reported(2) == [manifest.file()]);
-    assert_eq!(damaged(&group, 2), Vec::<String>::new());
+    group.until("the manifest is repaired", |group| damaged(group, 2).is_empty());
 }

@@ -180,6 +180,21 @@ fn replicas_of_version_1_start_and_have_their_state() {
     group.until_quiescent();
 }
 
+/// The manifests of this version have no checksum, which only the first start accepts.
+#[test]
+fn second_start_on_version_1_finds_no_damage() {
+    let mut group = thaw();
+    for number in 1..=3 {
+        group.up(number);
+        let newest = group.status(number).snapshots.newest;
+        group.down(number);
+        group.up(number);
+        assert_eq!(group.status(number).snapshots.newest, newest);
+    }
+    group.until_quiescent();
+    assert!((1..=3).all(|number| group.reported(number).is_empty()));
+}
+
 #[test]
 fn round_reservation_of_version_1_is_read() {
     let frozen = Fixtures::of("v1", "rounds");
