@@ -130,10 +130,8 @@ fn ready_replicas_that_commit_nothing_are_not_available() {
     };
     for (kind, of_leader) in [(WarningKind::Progress, "NoProgress"), (WarningKind::DiskStalled, "QuorumReady")] {
         let mut observed = reporting(|it| it.warnings = vec![Warning::new(kind, true, String::new())]);
-        let (report, leader) = (
-            observed.details.reports[&1].clone(),
-            observed.leader(&genesis(3)).and_then(Place::local).expect("a leader"),
-        );
+        let report = observed.details.reports[&1].clone();
+        let leader = observed.leader(&genesis(3)).and_then(Place::local).expect("a leader");
         for (offsets, expected) in [(&[1][..], "QuorumReady"), (&[1, 2], "NoProgress"), (&[0], of_leader)] {
             observed.details.reports = offsets.iter().map(|offset| ((leader + offset) % 3, report.clone())).collect();
             assert_eq!(reason(&observed), expected);

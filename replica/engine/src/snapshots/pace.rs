@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn slow_sync_goes_first_but_cannot_stop_the_snapshot() {
-        let (mut pace, behind) = (WritePacer::new(10), Progress { logged: 799, ..HALF_DONE });
+        let mut pace = WritePacer::new(10);
+        let behind = Progress { logged: 799, ..HALF_DONE };
         pace.on_sync_started(Moment::default());
         assert_eq!([19, 20, 2000, 9000].map(|ms| wait_ms(&pace, ms, behind)), [0, 1980, 0, 0]);
         for late in [Progress { logged: 800, ..HALF_DONE }, Progress { is_urgent: true, ..HALF_DONE }] {

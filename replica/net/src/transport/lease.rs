@@ -226,7 +226,8 @@ mod tests {
 
     #[test]
     fn lease_closes_after_expiry_and_grace() {
-        let (authority, leases) = (authority(), CertificateLeases::default());
+        let authority = authority();
+        let leases = CertificateLeases::default();
         let (material, chain) = (material(&authority), chain(&authority));
         let held = [Holder::Caller(Port::Clients), Holder::Caller(Port::Peers), Holder::Server]
             .map(|holder| leases.grant(holder, &chain, &material));
@@ -247,7 +248,9 @@ mod tests {
 
     #[test]
     fn authority_and_client_are_reported_before_and_after_they_expire() {
-        let (authority, leases, start) = (authority(), CertificateLeases::default(), SystemTime::now());
+        let authority = authority();
+        let leases = CertificateLeases::default();
+        let start = SystemTime::now();
         let (material, stages) = (material(&authority), [None, Some(false), Some(true)]);
         let _held = leases.grant(Holder::Caller(Port::Clients), &chain(&authority), &material);
         let of_client = |tenths: u32| {
@@ -263,7 +266,8 @@ mod tests {
 
     #[test]
     fn new_files_close_a_lease_only_if_they_drop_its_ca() {
-        let (old, leases) = (authority(), CertificateLeases::default());
+        let old = authority();
+        let leases = CertificateLeases::default();
         let lease = leases.grant(Holder::Server, &chain(&old), &material(&old));
         let review = |material| (leases.review(&material, SystemTime::now(), Instant::now()).len(), lease.state());
         assert_eq!(review(material(&old)), (0, Outdated));

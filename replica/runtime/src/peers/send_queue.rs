@@ -320,7 +320,9 @@ mod tests {
         assert_eq!(drain.next().await.expect("connected")[0].message, urgent.message);
 
         send_queue.set_express(Express::new(2, &responses));
-        assert!([message(1), marker.clone(), urgent].into_iter().all(|it| send_queue.push(it)));
+        assert!(send_queue.push(message(1)));
+        assert!(send_queue.push(marker.clone()));
+        assert!(send_queue.push(urgent));
         assert_eq!(express.try_recv().unwrap().unwrap().express.len(), 1);
         assert_eq!(drain.next().await.expect("connected")[1].message, marker.message, "a marker overtakes nothing");
     }

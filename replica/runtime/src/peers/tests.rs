@@ -132,7 +132,8 @@ fn advertised_address_moves_to_new_member() {
 #[test]
 fn all_connected_requires_every_other_member() {
     let peers = peers();
-    let (second, third) = (peers.send_queue(Slot::new(2)), peers.send_queue(Slot::new(3)));
+    let second = peers.send_queue(Slot::new(2));
+    let third = peers.send_queue(Slot::new(3));
     let _second = second.connect(1);
     assert!(!peers.all_connected());
     let _third = third.connect(1);

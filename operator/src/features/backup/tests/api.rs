@@ -62,7 +62,9 @@ async fn idle_backups_do_not_delay_the_next_step_of_a_restore() {
         _ if path.contains("/replicatedservicebackups") => Reply::Ok(json!({"metadata": {}, "items": []})),
         _ => Reply::NotFound,
     });
-    let (context, observed, mut state) = (api.context(), conditions::tests::observed(3), State::default());
+    let context = api.context();
+    let observed = conditions::tests::observed(3);
+    let mut state = State::default();
     backup::restore::step(&context, &service, &observed, true, &mut state).await;
     let recheck = state.recheck().expect("the Job has just been created");
     backup::step(&context, &service, &observed, true, &mut state).await;
