@@ -55,12 +55,20 @@ struct Account {
 }
 
 impl Account {
+    /// Returns whether the service's record of attempts lacks those of a worker of an earlier release.
+    fn has_unknown_attempts(&self) -> bool {
+        self.is_recorded && self.was_sent_unasked
+    }
+
     /// Returns whether the machine has been told that nothing has happened.
     fn is_void(&self) -> bool {
         // The service cannot know of the attempts of an earlier release until that worker reports an answer.
-        let is_accountable = !(self.is_recorded && self.was_sent_unasked);
-        let vouched = self.answer.as_ref().filter(|answer| answer.details.is_some() && is_accountable);
-        vouched.is_some_and(|answer| !is_success(answer) && !answer.is_uncertain())
+        if self.has_unknown_attempts() {
+            return false;
+        }
+        let Some(answer) = &self.answer else { return false };
+        // The service vouches only for an answer with details.
+        answer.details.is_some() && !is_success(answer) && !answer.is_uncertain()
     }
 }
 
@@ -84,7 +92,8 @@ impl Books {
         match note {
             Note::Called { clock } => self.clock = clock,
             Note::Sent { id, destination, order_key, is_recorded } => {
-                let order_key = (is_recorded && !order_key.is_empty()).then_some(order_key);
+                let is_ordered = is_recorded && !order_key.is_empty();
+                let order_key = is_ordered.then_some(order_key);
                 self.accounts.insert(id, Account { destination, order_key, is_recorded, ..Account::default() });
             }
             Note::Stopped { id, delay_ms } => self.on_stop(id, delay_ms),
@@ -97,7 +106,8 @@ impl Books {
     pub fn on_stop(&mut self, id: u64, delay_ms: u64) {
         let at = self.clock + 1_000 * delay_ms;
         if let Some(account) = self.accounts.get_mut(&id) {
-            account.stops_at = Some(at.min(account.stops_at.unwrap_or(at)));
+            let earliest = account.stops_at.map_or(at, |other| other.min(at));
+            account.stops_at = Some(earliest);
         }
     }
 
@@ -109,11 +119,13 @@ impl Books {
         self.accounts.get_mut(&id).expect("the machine has sent the message")
     }
 
+    /// Checks that a handler runs once and in its turn, and that its answer agrees with the provider's effects.
     fn on_handled(&mut self, answer: Answer) -> Result<(), Violation> {
         let id = answer.key.id;
         let Account { destination, order_key, .. } = *self.account(id);
         let before = order_key.and_then(|key| self.handled.insert((destination, key), id));
-        require!(before < Some(id), "handlers run in the order of sending", "message {id} follows {before:?}");
+        let is_in_order = before.is_none_or(|before| before < id);
+        require!(is_in_order, "handlers run in the order of sending", "message {id} follows {before:?}");
         let account = self.account(id);
         let earlier = account.answer.replace(answer.clone());
         require!(earlier.is_none(), "each answer is handled exactly once", "{answer:?} follows {earlier:?}");
@@ -133,7 +145,10 @@ impl Books {
 
     /// Enters a request that a worker makes now.
     pub fn on_attempt(&mut self, id: u64, permit: Permit) -> Result<(), Violation> {
-        self.account(id).was_sent_unasked |= permit == Permit::None;
+        let account = self.account(id);
+        if permit == Permit::None {
+            account.was_sent_unasked = true;
+        }
         let is_late = matches!(permit, Permit::Granted { was_stopped: true, .. });
         require!(!is_late, "no attempt begins after a stop", "a worker sends message {id}");
         Ok(())
@@ -144,7 +159,9 @@ impl Books {
         let account = self.account(id);
         account.effects += 1;
         let Account { effects, answer, .. } = &*account;
-        let is_excused = permit == Permit::None || (account.is_recorded && account.was_sent_unasked);
+        // A worker of an earlier release may send a message after the provider has forgotten its key. If that worker
+        // came first, the service cannot know how old the key is.
+        let is_excused = permit == Permit::None || account.has_unknown_attempts();
         require!(*effects == 1 || is_excused, ONE_EFFECT, "the provider executes message {id} again");
         require!(!account.is_void(), NO_EFFECT, "the provider executes a message after {answer:?}");
         // The handler of a failure may send a refund, which must not overtake the charge.

@@ -56,6 +56,7 @@ impl Checkers {
             "outcomes are truthful",
             "{sequence} in {block} is executed after its rejection"
         );
+        // A client that sends a request again under another sequence number must not get it executed twice.
         if is_unique(&body) {
             let first = *self.by_body.entry(body.clone()).or_insert(sequence);
             require!(first == sequence, "executed at most once", "one request is executed as {first} and {sequence}");
@@ -65,7 +66,8 @@ impl Checkers {
         Ok(())
     }
 
-    /// Records a command that a client sends.
+    /// Records a command that a client sends. Checks that the client keeps one request for each sequence number, and
+    /// gives a request a new number only if it was not executed under the old one.
     pub fn on_submit(&mut self, command: &Command) -> Result<(), Violation> {
         let Command::Execute { session, sequence, body, .. } = command else { return Ok(()) };
         if let Some(etcd) = &mut self.etcd {
@@ -86,7 +88,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// Checks the outcome that a replica returns for a command.
+    /// Checks that an outcome is truthful: a reply is the model's, and a cancelled request was not executed.
     pub fn on_outcome(
         &mut self,
         command: &Command,
@@ -110,7 +112,10 @@ impl Checkers {
             }
             _ => return Ok(()),
         };
-        if let (Some(etcd), Outcome::Replied { .. } | Outcome::Failed { .. }) = (&self.etcd, outcome) {
+        // The etcd machine has its own model.
+        if let Some(etcd) = &self.etcd
+            && matches!(outcome, Outcome::Replied { .. } | Outcome::Failed { .. })
+        {
             return etcd.check_outcome(session, number, outcome);
         }
         let sequence = Sequence { session, number };
@@ -164,6 +169,7 @@ impl Checkers {
 
     /// Checks a write that a client sees as committed. `floor` is the floor at which the write began.
     pub fn write_committed(&mut self, body: &Bytes, reply: &Bytes, floor: u64) -> Result<(), Violation> {
+        // Only a unique body leads to its execution. `on_outcome` checks the other replies by sequence number.
         if !is_unique(body) {
             return Ok(());
         }
@@ -191,6 +197,7 @@ impl Checkers {
 
     /// Checks a write that a client sees as rejected. It must never be executed.
     pub fn write_rejected(&mut self, body: &Bytes) -> Result<(), Violation> {
+        // Another request with the same body may rightly be executed.
         if !is_unique(body) {
             return Ok(());
         }
@@ -200,7 +207,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// Checks the reply to a read. `floor` is the floor at which the read began.
+    /// Checks that a read returns a state at or after its floor. `floor` is the floor at which the read began.
     pub fn read_answered(&mut self, request: &KvRequest, reply: &Bytes, floor: u64) -> Result<(), Violation> {
         let reply = KvReply::decode(reply.clone()).map_err(|error| Violation {
             property: "linearizable",

@@ -18,6 +18,12 @@ use super::{Checkers, ReplicaHistory, Violation, index, require, slot};
 use crate::counters::{Counters, Kind};
 use crate::disk::SimDisk;
 
+// The kinds of the engine's log records.
+const BLOCK_RECORD: u8 = 1;
+const TIMEOUT_RECORD: u8 = 2;
+const LEAD_RECORD: u8 = 3;
+const BASE_RECORD: u8 = 4;
+
 /// The contents of a log, as the checker decodes them.
 #[derive(Clone, Debug, Default)]
 pub struct DurableLog {
@@ -41,7 +47,9 @@ pub struct DurableLog {
 
 impl DurableLog {
     fn holds(&self, height: Height, hash: Digest) -> bool {
-        height == Height::ZERO || self.blocks.get(height.get() as usize - 1).is_some_and(|block| block.hash == hash)
+        // Every log holds the genesis.
+        let Some(index) = index(height) else { return true };
+        self.blocks.get(index).is_some_and(|block| block.hash == hash)
     }
 
     /// Returns the highest Timeout view in the log or the recovery file.
@@ -96,17 +104,18 @@ impl Checkers {
                 failure.get_or_insert(reason);
             }
         };
-        let read = match self.replicas[replica].was_damaged {
-            false => lockstep_wal::read(&copy, &self.ids[replica], &mut visit),
-            true => self.read_repaired_log(replica, &copy, &mut durable),
+        let read = if self.replicas[replica].was_damaged {
+            self.read_repaired_log(replica, &copy, &mut durable)
+        } else {
+            lockstep_wal::read(&copy, &self.ids[replica], &mut visit)
         };
         match read {
-            Ok(metadata) => {
-                if let Some(reason) = metadata.and_then(|metadata| decode_batch_metadata(&mut durable, metadata).err())
-                {
+            Ok(Some(metadata)) => {
+                if let Err(reason) = decode_batch_metadata(&mut durable, metadata) {
                     failure.get_or_insert(reason);
                 }
             }
+            Ok(None) => {}
             Err(error) => failure = Some(error.to_string()),
         }
         match failure {
@@ -130,7 +139,7 @@ impl Checkers {
         let mut stored: BTreeMap<Digest, (BlockRef, Digest)> = BTreeMap::new();
         let mut add_block = |block: Block| _ = stored.insert(block.hash(), (block.reference(), block.header().parent));
         let mut visit = |record: RecoveredRecord| {
-            if record.kind == 1 {
+            if record.kind == BLOCK_RECORD {
                 add_block(Block::decode(record.payload).expect("an intact record decodes"));
             }
         };
@@ -149,8 +158,9 @@ impl Checkers {
 
         // Until the log is repaired, the replica can acknowledge any block below a gap.
         durable.replaced = stored.values().map(|(block, _)| *block).collect();
-        let head = metadata.clone().and_then(|metadata| decode_head(metadata).ok()).unwrap_or(BlockRef::GENESIS);
+        let head = recorded_head(metadata.clone());
         let base = durable.head();
+        // Follows the parents from a block down to the base. Returns the blocks highest first, or `None` at a gap.
         let chain_to = |head: Digest| {
             let mut above_base = Vec::new();
             let mut next = head;
@@ -160,9 +170,14 @@ impl Checkers {
             }
             (next == base.hash).then_some(above_base)
         };
-        // A log with a gap still has the chain below that gap.
-        let below_gap = || stored.keys().filter_map(|hash| chain_to(*hash)).max_by_key(|chain| chain.first().copied());
-        let above_base = chain_to(head.hash).or_else(below_gap).unwrap_or_default();
+        let above_base = match chain_to(head.hash) {
+            Some(chain) => chain,
+            // A log with a gap still has the chain below that gap.
+            None => {
+                let complete_chains = stored.keys().filter_map(|hash| chain_to(*hash));
+                complete_chains.max_by_key(|chain| chain.first().copied()).unwrap_or_default()
+            }
+        };
         durable.blocks.extend(above_base.into_iter().rev());
         Ok(metadata)
     }
@@ -173,6 +188,7 @@ impl Checkers {
         let me = slot(replica);
         let files = disk.list().expect("the simulated disk lists its files");
         let damaged = &self.replicas[replica].damaged_files;
+        // Only injected damage excuses an unreadable manifest or chunk.
         let is_lost = |file: &String| damaged.contains(file) && read_manifest(disk, file).is_none();
         let manifests = files.iter().filter(|file| (is_manifest(file) || is_base_manifest(file)) && !is_lost(file));
         // The file names end with the height.
@@ -197,11 +213,13 @@ impl Checkers {
         let known = self.log.get(height - 1).map(|entry| (entry.block, entry.digest));
         // A restored copy may date from a time when the state was tainted.
         let ReplicaHistory { tainted, lost, .. } = self.replicas[replica];
+        let may_be_wrong = tainted || lost.is_some();
+        let is_committed = known.is_some_and(|(block, _)| block == manifest.block);
+        // The correct digest is unknown while only tainted replicas have applied the block.
+        let correct_digest = known.and_then(|(_, digest)| digest);
+        let has_correct_digest = correct_digest.is_none_or(|digest| digest == manifest.digest);
         require!(
-            known.is_some_and(|(block, digest)| {
-                block == manifest.block
-                    && (tainted || lost.is_some() || digest.is_none_or(|digest| digest == manifest.digest))
-            }),
+            is_committed && (has_correct_digest || may_be_wrong),
             "snapshots match a committed block",
             "{me} has a snapshot of {} with digest {}, but the log has {known:?}",
             manifest.block,
@@ -223,13 +241,16 @@ impl Checkers {
             // A later view's chain may have replaced the block in the same batch, before the acknowledgement is sent.
             // That is safe: a quorum voted for the later view, so its chain holds every block that an earlier view can
             // commit.
-            Obligation::Block(height, hash) => require!(
-                durable.holds(height, hash)
-                    || durable.replaced.iter().any(|block| (block.height, block.hash) == (height, hash))
-                    || self.blocks.get(&hash).is_some_and(|(block, _, _)| self.is_replaced(block, head)),
-                "acknowledged blocks are durable",
-                "{me} acknowledges {height} ({hash}), but its synced log ends with {head}"
-            ),
+            Obligation::Block(height, hash) => {
+                let is_off_chain = durable.replaced.iter().any(|block| block.height == height && block.hash == hash);
+                let is_stored = durable.holds(height, hash) || is_off_chain;
+                let is_replaced = self.blocks.get(&hash).is_some_and(|(block, _, _)| self.is_replaced(block, head));
+                require!(
+                    is_stored || is_replaced,
+                    "acknowledged blocks are durable",
+                    "{me} acknowledges {height} ({hash}), but its synced log ends with {head}"
+                );
+            }
             // A higher chain may have replaced the ranked block before the vote is sent.
             Obligation::Timeout(view, rank) => require!(
                 durable.voted_view() >= view && (durable.holds(rank.height, rank.hash) || head.rank() > rank.rank()),
@@ -254,9 +275,12 @@ impl Checkers {
     /// Returns whether a log that ends with `head` may lack `block` because a later view's chain replaced it. For a
     /// committed block this is allowed only if a view after the head's committed it (Raft, figure 8).
     fn is_replaced(&self, block: &BlockRef, head: BlockRef) -> bool {
-        let committed = index(block.height).and_then(|index| self.log.get(index));
-        let recommitted = self.decided_in(block.height).is_some_and(|view| view > head.view);
-        head.view > block.view && (recommitted || committed.is_none_or(|committed| committed.block != *block))
+        if head.view <= block.view {
+            return false;
+        }
+        let is_committed = self.applied_at(block.height).is_some_and(|entry| entry.block == *block);
+        let is_committed_after_head = self.decided_in(block.height).is_some_and(|view| view > head.view);
+        !is_committed || is_committed_after_head
     }
 
     /// Checks that a log holds every vote and acknowledged block of its replica, except blocks that a later view
@@ -264,6 +288,7 @@ impl Checkers {
     pub fn check_restart(&self, replica: usize, durable: &DurableLog) -> Result<(), Violation> {
         let me = slot(replica);
         let history = &self.replicas[replica];
+        // The simulator itself has taken the records of a lost or rolled-back disk away.
         if history.lost.is_some() {
             return Ok(());
         }
@@ -325,14 +350,13 @@ impl Checkers {
             self.on_log_corrupted(replica, intact, counters)?;
             // A fetched snapshot that the log has not recorded yet is nothing that the replica owes.
             let metadata = lockstep_wal::read(intact, &self.ids[replica], &mut |_| {}).expect("the log was intact");
-            let recorded_head = metadata.and_then(|metadata| decode_head(metadata).ok());
-            self.replicas[replica].corrupt_log = Some(recorded_head.unwrap_or(BlockRef::GENESIS));
+            self.replicas[replica].corrupt_log = Some(recorded_head(metadata));
         }
         self.replicas[replica].damaged_files.insert(file.to_owned());
         if has_index(&intact.list().expect("the simulated disk lists its files"), file) {
             let mut blocks = Vec::new();
             let mut visit = |record: RecoveredRecord| {
-                if record.kind == 1 && lockstep_wal::segment_file(record.location.segment()) == file {
+                if record.kind == BLOCK_RECORD && lockstep_wal::segment_file(record.location.segment()) == file {
                     let block = Block::decode(record.payload).expect("an intact record decodes");
                     blocks.push((block.reference(), block.header().parent));
                 }
@@ -387,7 +411,8 @@ impl Checkers {
             return false;
         }
         let disk = disk.synced_copy();
-        if history.chunks_checked_in.replace(disk.contents()) == Some(disk.contents()) {
+        let last_checked = history.chunks_checked_in.replace(disk.contents());
+        if last_checked == Some(disk.contents()) {
             return false;
         }
         let is_repaired =
@@ -434,17 +459,19 @@ impl Checkers {
     ) -> Result<bool, Violation> {
         let Some(last) = self.log.last().map(|entry| entry.block) else { return Ok(true) };
         let ReplicaHistory { lost, corrupt_log, .. } = self.replicas[replica];
-        if lost.or(corrupt_log).is_some_and(|held| held.rank() >= last.rank()) {
+        // The replica has done its part if the block was durable when the simulator struck.
+        let head_before_fault = lost.or(corrupt_log);
+        if head_before_fault.is_some_and(|head| head.rank() >= last.rank()) {
             return Ok(true);
         }
         if lost.is_some() {
             return Ok(false);
         }
-        match (self.replay(replica, disk.synced_copy(), counters), corrupt_log) {
-            (Ok(durable), _) => Ok(durable.holds(last.height, last.hash)),
+        match self.replay(replica, disk.synced_copy(), counters) {
+            Ok(durable) => Ok(durable.holds(last.height, last.hash)),
             // A corrupted log is unreadable until the replica starts and repairs it.
-            (Err(_), Some(_)) => Ok(false),
-            (Err(violation), None) => Err(violation),
+            Err(_) if corrupt_log.is_some() => Ok(false),
+            Err(violation) => Err(violation),
         }
     }
 
@@ -459,8 +486,9 @@ impl Checkers {
         let Some(last) = self.log.last().map(|entry| entry.block) else { return Ok(()) };
         let mut holders = BTreeSet::new();
         for (replica, disk) in disks.enumerate() {
-            let holds = self.holds_committed(replica, disk, counters)?;
-            holders.extend(holds.then(|| slot(replica)));
+            if self.holds_committed(replica, disk, counters)? {
+                holders.insert(slot(replica));
+            }
             if is_majority(config, &holders) {
                 return Ok(());
             }
@@ -484,7 +512,9 @@ fn is_needed(disk: &SimDisk, file: &str) -> bool {
 /// Returns a manifest, unless its file is damaged.
 fn read_manifest(disk: &SimDisk, file: &str) -> Option<Manifest> {
     let bytes = disk.read(file).ok()?;
-    Manifest::from_file(bytes.clone()).ok().filter(|manifest| manifest.to_file() == bytes)
+    let manifest = Manifest::from_file(bytes.clone()).ok()?;
+    let is_intact = manifest.to_file() == bytes;
+    is_intact.then_some(manifest)
 }
 
 /// Returns whether a chunk exists and matches the digest in its name.
@@ -492,7 +522,7 @@ fn holds_chunk(disk: &SimDisk, file: &str) -> bool {
     disk.read(file).is_ok_and(|bytes| chunk_digest(file) == Some(Digest::of(&bytes)))
 }
 
-/// Decodes one of the engine's log records into `durable`. The kinds are 1 (block), 2 (Timeout), 3 (Lead) and 4 (base).
+/// Decodes one of the engine's log records into `durable`.
 fn decode_record(
     durable: &mut DurableLog,
     decoded: &mut Decoded,
@@ -502,7 +532,7 @@ fn decode_record(
 ) -> Result<(), String> {
     let view = |payload| codec::Reader::new(payload).view("hard state").map_err(|error| error.to_string());
     match kind {
-        1 => {
+        BLOCK_RECORD => {
             let (block, parent_hash) = match decoded.entry(payload) {
                 Entry::Occupied(known) => *known.get(),
                 Entry::Vacant(new) => {
@@ -516,7 +546,9 @@ fn decode_record(
                 Some(index) => durable.blocks.get(index).map(|block| block.hash),
             };
             if block.height <= base.height {
-                durable.replaced.extend((durable.blocks[below] != block).then_some(block));
+                if durable.blocks[below] != block {
+                    durable.replaced.push(block);
+                }
                 return Ok(());
             }
             if parent != Some(parent_hash) {
@@ -529,13 +561,13 @@ fn decode_record(
             durable.blocks.truncate(below);
             durable.blocks.push(block);
         }
-        2 => durable.timeout = durable.timeout.max(view(payload)?),
-        3 => durable.lead = durable.lead.max(view(payload)?),
+        TIMEOUT_RECORD => durable.timeout = durable.timeout.max(view(payload)?),
+        LEAD_RECORD => durable.lead = durable.lead.max(view(payload)?),
         // A snapshot replaced the log. That snapshot or a later one must be on this disk.
-        4 => {
+        BASE_RECORD => {
             let mut reader = codec::Reader::new(payload);
-            let place = reader.view("base").and_then(|view| Ok((view, reader.height("base")?)));
-            let (view, height) = place.map_err(|error| error.to_string())?;
+            let view = reader.view("base").map_err(|error| error.to_string())?;
+            let height = reader.height("base").map_err(|error| error.to_string())?;
             if height > base.height {
                 return Err(format!("the log continues from {height}@{view}, but no snapshot covers that block"));
             }
@@ -548,9 +580,10 @@ fn decode_record(
 /// Decodes the recovery file, which holds a version and the last batch metadata of the damaged log.
 fn decode_recovery_file(durable: &mut DurableLog, file: Bytes) -> Result<(), String> {
     let mut reader = codec::Reader::new(file);
-    let metadata =
-        reader.u16("version").and_then(|_| reader.bytes("batch metadata")).map_err(|error| error.to_string())?;
-    durable.recovery_timeout = Some(decode_hard_state(metadata)?.0);
+    reader.u16("version").map_err(|error| error.to_string())?;
+    let metadata = reader.bytes("batch metadata").map_err(|error| error.to_string())?;
+    let (timeout, _) = decode_hard_state(metadata)?;
+    durable.recovery_timeout = Some(timeout);
     Ok(())
 }
 
@@ -568,6 +601,12 @@ fn decode_batch_metadata(durable: &mut DurableLog, metadata: Bytes) -> Result<()
 fn has_index(files: &[String], segment: &str) -> bool {
     let mut indexed = files.iter().filter_map(|file| indexed_segment(file));
     indexed.any(|number| lockstep_wal::segment_file(number) == segment)
+}
+
+/// Returns the head that the last batch records, or the genesis if there is no batch whose metadata decodes.
+fn recorded_head(metadata: Option<Bytes>) -> BlockRef {
+    let Some(metadata) = metadata else { return BlockRef::GENESIS };
+    decode_head(metadata).unwrap_or(BlockRef::GENESIS)
 }
 
 /// Returns the head of the log from batch metadata.

@@ -25,9 +25,9 @@ impl Checkers {
     /// Returns whether `digest` is the correct one for `applied`, at or above the height at which the replica's bit
     /// flipped.
     pub fn has_reconverged(&self, replica: usize, applied: Height, digest: Digest) -> bool {
-        let entry = index(applied).and_then(|index| self.log.get(index));
-        let flipped = self.replicas[replica].flipped;
-        entry.is_some_and(|entry| entry.digest == Some(digest)) && flipped.is_some_and(|flipped| flipped <= applied)
+        let Some(flipped) = self.replicas[replica].flipped else { return false };
+        let Some(entry) = self.applied_at(applied) else { return false };
+        flipped <= applied && entry.digest == Some(digest)
     }
 
     /// Returns whether a replica is or ever was tainted.
@@ -38,9 +38,10 @@ impl Checkers {
     /// Returns whether `digest` is correct for `height`. Also returns true if the correct digest is not known yet, or
     /// if the replica's disk was lost or rolled back.
     pub fn agrees(&self, replica: usize, height: Height, digest: Digest) -> bool {
-        let entry = index(height).and_then(|index| self.log.get(index));
-        let known = entry.and_then(|entry| entry.digest);
-        known.is_none_or(|known| known == digest) || self.replicas[replica].lost.is_some()
+        let Some(entry) = self.applied_at(height) else { return true };
+        let Some(correct) = entry.digest else { return true };
+        // A restored copy may date from a time when the state was tainted.
+        digest == correct || self.replicas[replica].lost.is_some()
     }
 
     /// Checks the digest of a block that has been applied before, by this replica or another.
@@ -56,12 +57,14 @@ impl Checkers {
         let known = match entry.digest {
             Some(known) => known,
             None if tainted => {
-                let before = entry.tainted_digests.iter().position(|(other, _)| *other == replica);
-                let before = before.map(|position| entry.tainted_digests.swap_remove(position).1);
+                let position = entry.tainted_digests.iter().position(|(other, _)| *other == replica);
+                let earlier = position.map(|position| entry.tainted_digests.swap_remove(position));
                 entry.tainted_digests.push((replica, digest));
+                let Some((_, earlier_digest)) = earlier else { return Ok(()) };
                 // If a second execution gives a different digest, the first one was wrong.
-                return before.map_or(Ok(()), |before| self.compare_digest(replica, block, before, digest, counters));
+                return self.compare_digest(replica, block, earlier_digest, digest, counters);
             }
+            // This is the first untainted digest, against which the tainted ones can be judged.
             None => {
                 entry.digest = Some(digest);
                 for (other, other_digest) in std::mem::take(&mut entry.tainted_digests) {
@@ -89,11 +92,15 @@ impl Checkers {
             "{} has digest {digest} at {block}, but the correct one is {known}",
             slot(replica)
         );
-        if digest != known {
-            if history.flipped.is_none() {
+        if digest == known {
+            return Ok(());
+        }
+        match history.flipped {
+            Some(first) => history.flipped = Some(first.min(block.height)),
+            None => {
                 counters.add(Kind::BitFlip);
+                history.flipped = Some(block.height);
             }
-            history.flipped = Some(history.flipped.map_or(block.height, |first| first.min(block.height)));
         }
         Ok(())
     }
@@ -107,18 +114,21 @@ impl Checkers {
         };
         // The wrong state was either this replica's or that of the peer it disagreed with.
         let key = |wrong: usize| KeyValueWithFaults::key(&slot(wrong).to_string(), false);
-        let matches = |wrong: &usize| {
+        let fits_report = |wrong: &usize| {
             let Some(history) = self.replicas.get(*wrong) else { return false };
-            let block = history.flipped.is_none_or(|flipped| flipped == *named_block || !exact);
-            history.ever_tainted && block && named_key.as_ref().is_none_or(|named| *named == key(*wrong))
+            // The checker learns the height of a flip only from a second digest for the same block.
+            let fits_block = !exact || history.flipped.is_none_or(|flipped| flipped == *named_block);
+            let fits_key = named_key.as_ref().is_none_or(|named| *named == key(*wrong));
+            history.ever_tainted && fits_block && fits_key
         };
         // Both may be tainted: one replica's flip can be pending while it investigates the other's. Prefer the one
         // whose bit has flipped.
         let has_flipped = |wrong: &usize| {
-            let flipped = self.replicas[*wrong].flipped;
-            flipped.is_some_and(|flipped| flipped == *named_block || (!exact && flipped < *named_block))
+            let Some(flipped) = self.replicas[*wrong].flipped else { return false };
+            if *exact { flipped == *named_block } else { flipped <= *named_block }
         };
-        let wrong = [replica, index_of(*peer)].into_iter().filter(matches).min_by_key(|wrong| !has_flipped(wrong));
+        let suspects: Vec<usize> = [replica, index_of(*peer)].into_iter().filter(fits_report).collect();
+        let wrong = suspects.iter().copied().find(has_flipped).or(suspects.first().copied());
         require!(
             wrong.is_some(),
             "divergence reports name the block and key",
@@ -127,7 +137,8 @@ impl Checkers {
         if wrong == Some(replica) {
             let height = self.height();
             let history = &mut self.replicas[replica];
-            (history.tainted, history.repaired_at) = (false, height);
+            history.tainted = false;
+            history.repaired_at = height;
             for entry in &mut self.log {
                 entry.tainted_digests.retain(|(other, _)| *other != replica);
             }

@@ -70,16 +70,23 @@ impl MachineChecker {
 
     /// Executes a block on the model when the first replica has applied it.
     pub fn on_commit(&mut self, now: Micros, applied: &AppliedBlock, counters: &mut Counters) -> Result<(), Violation> {
-        let (view, height) = (applied.block.view, applied.block.height);
-        let first_head = self.heads.range((view, height)..).next().filter(|((led, _), _)| *led == view);
-        self.proposed_at.extend(first_head.map(|(_, at)| (height, *at)));
+        let view = applied.block.view;
+        let height = applied.block.height;
+        // One poll can propose several blocks, so the first head at or above this block tells when it was proposed.
+        if let Some((&(head_view, _), &at)) = self.heads.range((view, height)..).next()
+            && head_view == view
+        {
+            self.proposed_at.insert(height, at);
+        }
 
         let commands = block::decode_body(applied.body.clone()).expect("an applied block is valid");
         let is_tick_only = matches!(&*commands, [only] if matches!(Command::decode(&**only), Ok(Command::Tick { .. })));
         counters.add_many(Kind::IdleTick, is_tick_only.into());
         let BlockResult { outcomes, failures, failed_timers, waits, counters: counted, violation } =
             self.model.apply(commands, applied.log_time, &applied.executed);
-        violation.map_or(Ok(()), Err)?;
+        if let Some(violation) = violation {
+            return Err(violation);
+        }
         counters.merge(&counted);
         for (command, outcome) in outcomes {
             self.outcomes.entry(command).or_default().push((height, outcome));
@@ -90,13 +97,21 @@ impl MachineChecker {
         }
         let reported = applied.failed_timers.len();
         require!(reported == failed_timers, OUTCOMES, "{reported} timers fail at {height}, not {failed_timers}");
+        // A block is proposed before it is applied, so `now` is a safe upper bound.
         let at = self.proposed_at.get(&height).copied().unwrap_or(now);
-        waits.into_iter().try_for_each(|wait| self.check_wait(wait, height, at))
+        for wait in waits {
+            self.check_wait(wait, height, at)?;
+        }
+        Ok(())
     }
 
     /// Checks that enough time has passed for what happens in the block at `height`, which was proposed by time `at`.
     fn check_wait(&self, Wait { property, since, micros }: Wait, height: Height, at: Micros) -> Result<(), Violation> {
-        let Some(began) = self.proposed_at.get(&since).filter(|_| self.is_timed(since)) else { return Ok(()) };
+        // A stale clock reading lets the service clock jump, as `on_leader_polled` explains.
+        if !self.is_timed(since) {
+            return Ok(());
+        }
+        let Some(began) = self.proposed_at.get(&since) else { return Ok(()) };
         // Each tick can gain a microsecond from the rounding of clock readings.
         let longest = (at - began) * self.clock_rate / 1_000 + height.above(since);
         require!(longest >= micros, property, "{micros} µs must pass from {since} to {height}, but only {longest} did");
@@ -173,8 +188,8 @@ impl MachineChecker {
         floor: Height,
     ) -> Result<(), Violation> {
         if let Command::Execute { session, sequence, .. } | Command::Resolve { session, sequence } = command {
-            let expected =
-                self.failures.get(&(*session, *sequence)).cloned().map(|failure| Outcome::Failed { failure });
+            let failure = self.failures.get(&(*session, *sequence)).cloned();
+            let expected = failure.map(|failure| Outcome::Failed { failure });
             require!(expected.as_ref() == Some(outcome), OUTCOMES, "{command} gets {outcome:?}, not {expected:?}");
             return Ok(());
         }
@@ -196,7 +211,7 @@ impl MachineChecker {
         Ok(())
     }
 
-    /// Checks the outcome of a control request.
+    /// Checks that the model gave a control request this outcome above its floor.
     pub fn check_control(
         &self,
         caller: &Caller,
@@ -227,7 +242,7 @@ impl MachineChecker {
         Ok(())
     }
 
-    /// Checks the reply to a query.
+    /// Checks that a query sees at least its floor, and returns the model's state at the height that it sees.
     pub fn check_reading(&self, caller: &Caller, reply: &[u8], floor: Height) -> Result<(), Violation> {
         let reading = Reading::decode(reply).expect("the machine answers a query with a reading");
         let height = reading.height;

@@ -5,7 +5,7 @@
 use lockstep_engine::MembershipStatus;
 use lockstep_types::{Change, Epoch, Height, ReplicaId, View};
 
-use super::{Checkers, Violation, index, require, slot};
+use super::{Checkers, Violation, require, slot};
 
 const PROPERTY: &str = "membership matches the log";
 
@@ -37,18 +37,23 @@ impl Checkers {
             match change {
                 Change::AddStandby { replica } => members.push(Some((replica, false))),
                 Change::Promote { slot } => {
-                    members[slot.get() as usize - 1].iter_mut().for_each(|member| member.1 = true)
+                    if let Some((_, votes)) = &mut members[slot.get() as usize - 1] {
+                        *votes = true;
+                    }
                 }
                 Change::Remove { slot } => members[slot.get() as usize - 1] = None,
             }
         }
         let config = &status.committed;
-        let reported =
-            (0..members.len()).map(slot).map(|slot| Some((config.member(slot)?, config.voter(slot).is_some())));
+        let reported_member = |slot| {
+            let id = config.member(slot)?;
+            Some((id, config.voter(slot).is_some()))
+        };
+        let reported = (0..members.len()).map(slot).map(reported_member);
+        let has_expected_members = reported.eq(members.iter().copied());
+        let has_no_others = config.members().count() == members.iter().flatten().count();
         require!(
-            config.epoch().get() == epoch
-                && reported.eq(members.iter().copied())
-                && config.members().count() == members.iter().flatten().count(),
+            config.epoch().get() == epoch && has_expected_members && has_no_others,
             PROPERTY,
             "{} has {config}, but the log up to {upto} gives epoch {epoch} with {members:?}",
             slot(replica)
@@ -56,9 +61,15 @@ impl Checkers {
         Ok(())
     }
 
-    fn committed_changes(&self, upto: Height) -> impl Iterator<Item = Change> {
-        let view_at = |height| Some(self.log.get(index(height)?)?.block.view);
-        let is_committed = move |(height, view): (Height, View)| height <= upto && view_at(height) == Some(view);
-        self.changes.iter().filter(move |(block, _)| is_committed(**block)).map(|(_, change)| *change)
+    /// Returns the changes up to a height whose blocks were applied, and not replaced by another view's.
+    fn committed_changes(&self, upto: Height) -> Vec<Change> {
+        let mut committed = Vec::new();
+        for (&(height, view), change) in &self.changes {
+            let is_applied = self.applied_at(height).is_some_and(|entry| entry.block.view == view);
+            if height <= upto && is_applied {
+                committed.push(*change);
+            }
+        }
+        committed
     }
 }

@@ -135,8 +135,7 @@ struct ReplicaHistory {
     lost: Option<BlockRef>,
     /// The last block in its log before the log was corrupted. Cleared when the log has recovered.
     corrupt_log: Option<BlockRef>,
-    /// The name of a corrupted snapshot chunk, and the disk contents when the chunk was last examined. Cleared when the
-    /// chunk is repaired or removed.
+    /// The names of the corrupted snapshot chunks. A name is cleared when its chunk is repaired or removed.
     corrupt_chunks: BTreeSet<String>,
     /// The contents of the disk when those chunks were last checked.
     chunks_checked_in: Option<Contents>,
@@ -233,8 +232,9 @@ impl Checkers {
         history.voted_view = View::ZERO;
         history.sent_view = View::ZERO;
         let durable = self.replay(replica, disk, counters)?;
+        let holds_committed = committed.is_none_or(|block| durable.blocks.contains(&block));
         require!(
-            committed.is_none_or(|block| durable.blocks.contains(&block)),
+            holds_committed,
             "a restored replica votes only with all committed blocks",
             "{} votes again with a log that ends at {}, but {committed:?} was committed",
             slot(replica),
@@ -260,23 +260,24 @@ impl Checkers {
         match message {
             Message::Propose { view, block, committed } => {
                 require!(view.leader == me, "one leader per view", "{me} proposes {block} in view {view}");
-                let fresh = !self.leaders.contains_key(view);
-                let leader = *self.leaders.entry(*view).or_insert((replica, boot));
+                let is_first_proposal = !self.leaders.contains_key(view);
+                // Only one process may lead a view, so a restart ends the leadership.
+                let (leader, leader_boot) = *self.leaders.entry(*view).or_insert((replica, boot));
                 require!(
-                    leader == (replica, boot),
+                    leader == replica && leader_boot == boot,
                     "one leader per view",
-                    "{me} proposes {block} in view {view} after a restart; its process {} led that view",
-                    leader.1
+                    "{me} proposes {block} in view {view} after a restart; its process {leader_boot} led that view"
                 );
                 self.record_block(block)?;
-                let hash = *self.proposed.entry((*view, block.height())).or_insert(block.hash());
-                require!(hash == block.hash(), "one chain per view", "two blocks at {block}");
+                let first_hash = *self.proposed.entry((*view, block.height())).or_insert(block.hash());
+                require!(first_hash == block.hash(), "one chain per view", "two blocks at {block}");
                 self.check_commit_pointer(replica, *committed)?;
                 self.record_view(replica, *view);
-                if fresh {
-                    counters.add(Kind::ViewChange);
+                if !is_first_proposal {
+                    return Ok(None);
                 }
-                Ok(fresh.then_some(Obligation::Lead(*view)))
+                counters.add(Kind::ViewChange);
+                Ok(Some(Obligation::Lead(*view)))
             }
             Message::Heartbeat { committed, .. } | Message::PreCheckReply { committed, .. } => {
                 self.check_commit_pointer(replica, *committed)?;
@@ -286,7 +287,9 @@ impl Checkers {
                 match blocks {
                     Ok(blocks) => {
                         counters.add(Kind::Fetched);
-                        blocks.iter().try_for_each(|block| self.record_block(block))?;
+                        for block in blocks {
+                            self.record_block(block)?;
+                        }
                     }
                     Err(lockstep_consensus::FetchRefusal::Diverged) => counters.add(Kind::Diverged),
                     Err(lockstep_consensus::FetchRefusal::Compacted { snapshot }) => {
@@ -299,11 +302,12 @@ impl Checkers {
                 Ok(None)
             }
             Message::Ack { view, height, hash, applied, digest } => {
-                // A replica may have queued this message with a wrong digest before it rebuilt its state.
                 let history = &self.replicas[replica];
-                let excused = history.tainted || (history.ever_tainted && *applied <= history.repaired_at);
+                // A replica may have queued this message with a wrong digest before it rebuilt its state.
+                let predates_repair = history.ever_tainted && *applied <= history.repaired_at;
+                let may_be_wrong = history.tainted || predates_repair;
                 require!(
-                    excused || self.agrees(replica, *applied, *digest),
+                    may_be_wrong || self.agrees(replica, *applied, *digest),
                     "equal digest at equal height",
                     "{me} acknowledges digest {digest} at {applied}"
                 );
@@ -314,7 +318,8 @@ impl Checkers {
                     "{me} acknowledges {height} in view {view} after its Timeout for {}",
                     history.voted_view
                 );
-                if history.at_height.insert(*height, *hash).is_some_and(|before| before != *hash) {
+                let previous_hash = history.at_height.insert(*height, *hash);
+                if previous_hash.is_some_and(|previous| previous != *hash) {
                     counters.add(Kind::Replaced);
                 }
                 // A leader counts only blocks of its own view. The acknowledgement therefore binds the sender to the
@@ -331,21 +336,25 @@ impl Checkers {
                 }
                 Ok(Some(Obligation::Block(*height, *hash)))
             }
-            // A vote for a leaderless view is exempt, because it is never part of a certificate.
             Message::Timeout { view, rank, .. } => {
+                // A vote for a leaderless view is exempt, because it is never part of a certificate.
+                let is_exempt = view.is_nobodys();
                 for (block_view, (height, _)) in &self.replicas[replica].acknowledged {
+                    let is_covered = rank.rank() >= (*block_view, *height);
+                    // The leader of `view` needs to learn only what earlier views may have committed.
+                    let is_of_earlier_view = block_view < view;
                     require!(
-                        rank.rank() >= (*block_view, *height) || block_view >= view || view.is_nobodys(),
+                        is_covered || !is_of_earlier_view || is_exempt,
                         "a Timeout covers every acknowledgement",
                         "{me} votes for view {view} with rank {rank} after acknowledging {height}@{block_view}"
                     );
                 }
                 let history = &mut self.replicas[replica];
                 self.evidence.record_timeout(me, *view);
-                let fresh = *view > history.voted_view;
+                let is_new_vote = *view > history.voted_view;
                 history.voted_view = history.voted_view.max(*view);
                 self.record_view(replica, *view);
-                Ok(fresh.then_some(Obligation::Timeout(*view, *rank)))
+                Ok(is_new_vote.then_some(Obligation::Timeout(*view, *rank)))
             }
             Message::HeartbeatReply { .. }
             | Message::PreCheck { .. }
@@ -392,7 +401,8 @@ impl Checkers {
         Ok(())
     }
 
-    /// Checks a block that a replica has applied.
+    /// Checks that a replica applies blocks in order, and with the same result as every other replica. The first
+    /// application of a block also executes it on the models.
     pub fn on_apply(
         &mut self,
         now: Micros,
@@ -427,13 +437,20 @@ impl Checkers {
             self.log.len()
         );
         self.commit_pointers.remove(&block.height);
-        let (digest, tainted_digests) =
-            if tainted { (None, vec![(replica, *digest)]) } else { (Some(*digest), Vec::new()) };
-        self.log.push(AppliedEntry { block: *block, digest, tainted_digests, executed: executed.clone() });
+        let mut entry =
+            AppliedEntry { block: *block, digest: None, tainted_digests: Vec::new(), executed: executed.clone() };
+        // The digest of a tainted replica may be wrong, so it cannot be the reference for the others.
+        if tainted {
+            entry.tainted_digests.push((replica, *digest));
+        } else {
+            entry.digest = Some(*digest);
+        }
+        self.log.push(entry);
         counters.add(Kind::Commit);
         counters.add_many(Kind::Executed, executed.len() as u64);
         counters.add_many(Kind::AnsweredFromTable, u64::from(*answered_from_table));
-        if self.log.len() == 1 || self.log[self.log.len() - 2].block.view < block.view {
+        let is_first_of_view = self.log.len() == 1 || self.log[self.log.len() - 2].block.view < block.view;
+        if is_first_of_view {
             counters.add(Kind::NoOp);
         }
         if let Some(machine) = &mut self.machine {
@@ -442,11 +459,16 @@ impl Checkers {
         for (session, number) in executed {
             self.on_execute(Sequence { session: *session, number: *number }, *block)?;
         }
-        self.etcd.as_mut().map_or(Ok(()), |etcd| etcd.on_commit(applied, counters))
+        if let Some(etcd) = &mut self.etcd {
+            etcd.on_commit(applied, counters)?;
+        }
+        Ok(())
     }
 
-    /// Checks the progress that a replica reports after a step. The digest of a `fenced` replica is not checked.
+    /// Checks that the heights and the view that a replica reports after a step never go back, and that its digest is
+    /// correct. The digest of a `fenced` replica is not checked, because it may have restarted with its old state.
     pub fn on_progress(&mut self, replica: usize, progress: &Progress, fenced: bool) -> Result<(), Violation> {
+        // A rolled-back replica has gone back through no fault of its own. Its peers must refuse it instead.
         if self.replicas[replica].lost.is_some() {
             return Ok(());
         }
@@ -476,8 +498,9 @@ impl Checkers {
         );
         history.committed = *committed;
         history.view = *view;
+        let may_be_wrong = fenced || history.tainted;
         require!(
-            fenced || self.replicas[replica].tainted || self.agrees(replica, *applied, *digest),
+            may_be_wrong || self.agrees(replica, *applied, *digest),
             "equal digest at equal height",
             "{me} has {digest} at {applied}"
         );
@@ -495,6 +518,11 @@ impl Checkers {
         history.applied = Height::ZERO;
         history.committed = Height::ZERO;
         history.view = View::ZERO;
+    }
+
+    /// Returns the entry of a height, if any replica has applied it.
+    fn applied_at(&self, height: Height) -> Option<&AppliedEntry> {
+        self.log.get(index(height)?)
     }
 
     /// Returns the last block that any replica has applied.

@@ -72,8 +72,9 @@ impl Model {
             | KvRequest::CompareAndSet { .. }
             | KvRequest::Transaction(_) => unreachable!("clients never submit a write as a read"),
         };
-        let mut positions: Vec<u64> =
-            states.into_iter().flatten().map(|state| state.from).filter(|from| *from > floor).collect();
+        // The reply can change only where one of these keys changes.
+        let changes = states.into_iter().flatten().map(|state| state.from);
+        let mut positions: Vec<u64> = changes.filter(|from| *from > floor).collect();
         positions.push(floor);
         positions.sort_unstable();
         positions.into_iter().find(|position| {

@@ -44,10 +44,9 @@ impl Sent {
     }
 
     pub fn takes_turns_with(&self, other: &Sent) -> bool {
-        let (this, that) = (&self.message, &other.message);
-        self.takes_turns
-            && other.takes_turns
-            && (&this.destination, &this.order_key) == (&that.destination, &that.order_key)
+        let has_same_destination = self.message.destination == other.message.destination;
+        let has_same_order_key = self.message.order_key == other.message.order_key;
+        self.takes_turns && other.takes_turns && has_same_destination && has_same_order_key
     }
 
     fn exists_at(&self, height: Height) -> bool {
@@ -55,7 +54,8 @@ impl Sent {
     }
 }
 
-/// Checks a view of the state after the block at `height`.
+/// Checks a view of the state after the block at `height`. It must show exactly the messages that exist then, each
+/// unchanged, and a message without an answer must wait if and only if an earlier one holds it back.
 pub(super) fn check(history: &mut [Sent], view: &MachineView, height: Height) -> Result<(), Violation> {
     for destination in [PROVIDER, ITSELF] {
         let list = view.inquire(&Inquiry::List(Cursor::new(destination, 0, u32::MAX))).expect("a list never fails");
@@ -66,27 +66,39 @@ pub(super) fn check(history: &mut [Sent], view: &MachineView, height: Height) ->
         require!(shown_ids == ids, ONCE, "{destination} has the messages {shown_ids:?} at {height}, not {ids:?}");
 
         // The order keys and the lanes of the earlier messages that have no answer.
-        let (mut order_keys, mut lanes) = (Vec::new(), Vec::new());
+        let mut order_keys = Vec::new();
+        let mut lanes = Vec::new();
         // The order keys of the earlier messages whose handlers have to go first.
         let mut turns = Vec::new();
         for ((message, state), sent) in shown.iter().zip(expected) {
-            let (key, order_key) = (message.key, &sent.message.order_key);
-            let is_same = key == *sent.key.get_or_insert(key) && message.request == sent.message.request;
+            let key = message.key;
+            let order_key = &sent.message.order_key;
+            let first_key = *sent.key.get_or_insert(key);
+            let is_same = key == first_key && message.request == sent.message.request;
             require!(is_same, "a message and its key never change", "{message:?} was sent as {:?}", sent.key);
+            // The history may be ahead of this replica, so ignore what happened above `height`.
             let ending = sent.ending.filter(|ending| ending.height <= height);
-            let is_kept = ending.and_then(|ending| ending.kept_in).is_some_and(|kept_in| kept_in <= height);
+            let kept_in = ending.and_then(|ending| ending.kept_in);
+            let is_kept = kept_in.is_some_and(|kept_in| kept_in <= height);
             require!(matches!(state, MessageState::Answered(_)) == is_kept, ONCE, "{key} is {state:?} at {height}");
             let lacks_turn = turns.contains(&order_key);
-            turns.extend(sent.takes_turns.then_some(order_key));
+            if sent.takes_turns {
+                turns.push(order_key);
+            }
             if ending.is_some() {
                 require!(!matches!(state, MessageState::Ready(_)), ONCE, "{key} is {state:?} at {height}");
                 continue;
             }
-            let must_wait =
-                order_keys.contains(&order_key) || key.lane.map_or(lacks_turn, |lane| lanes.contains(&lane));
+            let is_held_back = match key.lane {
+                Some(lane) => lanes.contains(&lane),
+                None => lacks_turn,
+            };
+            let must_wait = order_keys.contains(&order_key) || is_held_back;
             let property = if must_wait { "messages keep their order" } else { "the outbox drains" };
             require!(must_wait == (*state == MessageState::Waiting), property, "{key} is {state:?} at {height}");
-            order_keys.extend(Some(order_key).filter(|key| !key.is_empty()));
+            if !order_key.is_empty() {
+                order_keys.push(order_key);
+            }
             lanes.extend(key.lane);
         }
     }

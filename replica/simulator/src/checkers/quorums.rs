@@ -83,12 +83,20 @@ impl Checkers {
         mut configs: impl Iterator<Item = &'a Configuration>,
     ) -> Result<(), Violation> {
         let has_confirmed = |config: &Configuration| {
-            let mut views = self.evidence.heartbeat_replies.range(view..).rev();
-            config.voters().len() == 1
-                || views.any(|(view, heartbeat_replies)| {
-                    let confirmed = heartbeat_replies.iter().filter(|(_, at)| **at >= since).map(|(slot, _)| *slot);
-                    is_majority(config, &confirmed.chain([view.leader]).collect())
-                })
+            // A single voter is a majority without any reply.
+            if config.voters().len() == 1 {
+                return true;
+            }
+            for (view, replies) in self.evidence.heartbeat_replies.range(view..).rev() {
+                let recent = replies.iter().filter(|(_, at)| **at >= since);
+                let mut confirmed: BTreeSet<Slot> = recent.map(|(slot, _)| *slot).collect();
+                // The leader does not reply to its own heartbeat.
+                confirmed.insert(view.leader);
+                if is_majority(config, &confirmed) {
+                    return true;
+                }
+            }
+            false
         };
         require!(
             configs.any(has_confirmed),
@@ -106,17 +114,20 @@ impl Checkers {
             return Ok(false);
         }
         self.evidence.decided = Some(block);
-        let alone = is_majority(config, &BTreeSet::from([block.view.leader]));
-        let counted = self.evidence.acknowledged.range(block.view..).rfind(|(view, heights)| {
-            let reached = heights.iter().filter(|(_, height)| **height >= block.height).map(|(slot, _)| *slot);
-            is_majority(config, &reached.chain([view.leader]).collect())
+        let is_leader_enough = is_majority(config, &BTreeSet::from([block.view.leader]));
+        let latest_quorum = self.evidence.acknowledged.range(block.view..).rfind(|(view, heights)| {
+            let reached = heights.iter().filter(|(_, height)| **height >= block.height);
+            let mut holders: BTreeSet<Slot> = reached.map(|(slot, _)| *slot).collect();
+            holders.insert(view.leader);
+            is_majority(config, &holders)
         });
         require!(
-            alone || counted.is_some(),
+            is_leader_enough || latest_quorum.is_some(),
             "a quorum commits",
             "{block} is committed, but no quorum of {config} acknowledged it or a later block in that block's own view"
         );
-        self.evidence.decided_in.insert(block.height, counted.map_or(block.view, |(view, _)| *view));
+        let decided_in = latest_quorum.map_or(block.view, |(view, _)| *view);
+        self.evidence.decided_in.insert(block.height, decided_in);
         Ok(true)
     }
 }
@@ -124,5 +135,6 @@ impl Checkers {
 /// Returns whether `slots` contains more than half of the voters.
 pub(super) fn is_majority(config: &Configuration, slots: &BTreeSet<Slot>) -> bool {
     let voters = config.voters();
-    2 * voters.keys().filter(|slot| slots.contains(slot)).count() > voters.len()
+    let votes = voters.keys().filter(|slot| slots.contains(slot)).count();
+    2 * votes > voters.len()
 }

@@ -53,9 +53,15 @@ pub struct EtcdChecker {
 impl EtcdChecker {
     /// Creates a checker for replicas whose clocks run fast by at most `drift` per mille.
     pub fn new(drift: u64) -> Self {
-        let (now, level, sent, results) = Default::default();
-        let view = lockstep_types::View::ZERO;
-        EtcdChecker { model: EtcdModel::new(), now, view, level, clock_rate: 1_000 + drift, sent, results }
+        EtcdChecker {
+            model: EtcdModel::new(),
+            now: Instant::default(),
+            view: lockstep_types::View::ZERO,
+            level: FeatureLevel::default(),
+            clock_rate: 1_000 + drift,
+            sent: BTreeMap::new(),
+            results: BTreeMap::new(),
+        }
     }
 
     /// Returns the current time.
@@ -66,7 +72,9 @@ impl EtcdChecker {
     /// Lets simulated time pass.
     pub fn pass(&mut self, duration: Micros, has_leader: bool) {
         self.now.elapsed += duration;
-        self.now.led += if has_leader { duration } else { 0 };
+        if has_leader {
+            self.now.led += duration;
+        }
     }
 
     /// Records a command that a client sends.
@@ -78,7 +86,10 @@ impl EtcdChecker {
     pub(super) fn on_commit(&mut self, applied: &AppliedBlock, counters: &mut Counters) -> Result<(), Violation> {
         let AppliedBlock { block, body, executed, failed_timers, .. } = applied;
         require!(failed_timers.is_empty(), "leases match the model", "timers fail in {block}: {failed_timers:?}");
-        self.now.views += u64::from(std::mem::replace(&mut self.view, block.view) != block.view);
+        if block.view != self.view {
+            self.view = block.view;
+            self.now.views += 1;
+        }
         let mut requests = BTreeMap::new();
         for command in block::decode_body(body.clone()).expect("an applied block is valid") {
             match Command::decode(command).expect("the simulator sends only valid commands") {
@@ -92,7 +103,10 @@ impl EtcdChecker {
         for id in executed {
             let (guard, request) = Guard::split(&requests[id]);
             let request = Request::decode(request).expect("the simulator sends only valid requests");
-            let result = self.admit(guard, &request).and_then(|()| self.execute(&request, self.sent[id], counters));
+            let result = match self.admit(guard, &request) {
+                Ok(()) => self.execute(&request, self.sent[id], counters),
+                Err(refusal) => Err(refusal),
+            };
             counters.add_many(Kind::GuardCurrent, (guard.0.is_some() && result.is_ok()).into());
             counters.add_many(Kind::GuardOutdated, (result == Err(Error::AuthOldRevision)).into());
             counters.add_many(Kind::GuardMissing, (result == Err(Error::UserEmpty)).into());
@@ -137,8 +151,11 @@ impl EtcdChecker {
     pub fn tick(&mut self, elapsed: Micros, counters: &mut Counters) -> Result<(), Violation> {
         self.now.ticks += 1;
         for (id, lease, keys) in self.model.tick(elapsed) {
-            let (now, sent, lifetime) = (self.now, lease.sent, lease.lifetime());
-            let (passed, led) = (now.elapsed - sent.elapsed, now.led - sent.led);
+            let now = self.now;
+            let sent = lease.sent;
+            let lifetime = lease.lifetime();
+            let passed = now.elapsed - sent.elapsed;
+            let led = now.led - sent.led;
             // Each tick can gain a microsecond from the rounding of clock readings.
             let is_enough = |time: Micros| time * self.clock_rate / 1_000 + (now.ticks - sent.ticks) >= lifetime;
             require!(is_enough(passed), "no lease expires early", "lease {id} lasts {passed} of {lifetime} µs");
@@ -157,7 +174,7 @@ impl EtcdChecker {
         Ok(())
     }
 
-    /// Checks the reply to a request, or its failure.
+    /// Checks that the reply to a request, or its failure, is the model's.
     pub(super) fn check_outcome(&self, session: SessionId, sequence: u64, outcome: &Outcome) -> Result<(), Violation> {
         let result = match outcome {
             Outcome::Replied { reply } => Receipt::decode(reply).map(Ok),
@@ -173,7 +190,7 @@ impl EtcdChecker {
         Ok(())
     }
 
-    /// Checks the state after the last committed block, which has this height.
+    /// Checks that the leases, users and keys equal the model's after the last committed block, which has this height.
     pub(crate) fn check_state(&self, view: View<'_>, height: Height) -> Result<(), Violation> {
         let model = &self.model;
         let found: Vec<(i64, Vec<Key<'_>>)> = view.leases().map(|id| (id, view.attached(id).collect())).collect();
@@ -181,7 +198,8 @@ impl EtcdChecker {
         let expected: Vec<(i64, Vec<Key<'_>>)> = model.leases.keys().map(attached).collect();
         require!(found == expected, "leases match the model", "block {height} leaves {found:?}, not {expected:?}");
 
-        let (found, expected) = (&model.users.found_in(view), &model.users);
+        let found = &model.users.found_in(view);
+        let expected = &model.users;
         require!(found == expected, "users match the model", "block {height} leaves {found:?}, not {expected:?}");
 
         let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };

@@ -68,15 +68,26 @@ impl Lease {
     /// Returns the end of the lease after an election at this time.
     fn end_after(&self, elected: Micros) -> Micros {
         let period = self.ttl.cast_unsigned() * SECOND + RECONNECT;
-        elected.min(self.renewed + (PERIODS_MAX - 1) * period) + period + GRACE
+        let last_period_begins = self.renewed + (PERIODS_MAX - 1) * period;
+        elected.min(last_period_begins) + period + GRACE
     }
 }
 
 impl EtcdModel {
     pub(super) fn new() -> Self {
-        let (keys, leases, compactions, users, events, replaced) = Default::default();
-        let history = vec![Vec::new(); 2];
-        EtcdModel { keys, leases, history, compactions, oldest: 0, clock: 0, elected: None, users, events, replaced }
+        EtcdModel {
+            keys: BTreeMap::new(),
+            leases: BTreeMap::new(),
+            // An empty store is at revision 1.
+            history: vec![Vec::new(); 2],
+            compactions: BTreeSet::new(),
+            oldest: 0,
+            clock: 0,
+            elected: None,
+            users: Users::default(),
+            events: Vec::new(),
+            replaced: BTreeMap::new(),
+        }
     }
 
     pub fn revision(&self) -> i64 {
@@ -108,7 +119,12 @@ impl EtcdModel {
     pub(super) fn tick(&mut self, elapsed: Micros) -> Vec<(i64, Lease, usize)> {
         self.clock += elapsed.min(TICK_MAX);
         for lease in self.leases.values_mut().filter(|lease| lease.deadline <= self.clock) {
-            let end = self.elected.filter(|elected| *elected >= lease.renewed).map_or(0, |it| lease.end_after(it));
+            // Only an election since the last renewal extends a lease.
+            let Some(elected) = self.elected else { continue };
+            if elected < lease.renewed {
+                continue;
+            }
+            let end = lease.end_after(elected);
             if end > self.clock {
                 // A timer is set in whole milliseconds.
                 lease.deadline = self.clock + (end - self.clock).next_multiple_of(1_000);
@@ -116,7 +132,12 @@ impl EtcdModel {
         }
         let mut due = Vec::from_iter(self.leases.clone().into_iter().filter(|(_, lease)| lease.deadline <= self.clock));
         due.sort_by_key(|(id, lease)| (lease.deadline, *id));
-        due.into_iter().map(|(id, lease)| (id, lease, self.end_lease(id))).collect()
+        let mut expired = Vec::new();
+        for (id, lease) in due {
+            let deleted_keys = self.end_lease(id);
+            expired.push((id, lease, deleted_keys));
+        }
+        expired
     }
 
     /// Executes a request. The receipt has no height.
@@ -134,8 +155,11 @@ impl EtcdModel {
             Request::Grant { id, .. } if self.has_lease(id) => return Err(Error::LeaseExists),
             Request::Grant { id, ttl } => receipt.results = vec![id, self.renew(id, ttl.max(2), sent)],
             Request::KeepAlive { id } => {
-                let ttl = self.leases.get(&id).map(|lease| lease.ttl);
-                receipt.results = vec![ttl.map_or(0, |ttl| self.renew(id, ttl, sent))];
+                let ttl = match self.leases.get(&id) {
+                    Some(lease) => self.renew(id, lease.ttl, sent),
+                    None => 0,
+                };
+                receipt.results = vec![ttl];
             }
             Request::Revoke { id } if !self.has_lease(id) => return Err(Error::LeaseNotFound),
             Request::Revoke { id } => _ = self.end_lease(id),
@@ -154,7 +178,9 @@ impl EtcdModel {
     /// Removes a lease and its keys, and returns their number.
     fn end_lease(&mut self, id: i64) -> usize {
         self.leases.remove(&id);
-        self.elected.take_if(|_| self.leases.is_empty());
+        if self.leases.is_empty() {
+            self.elected = None;
+        }
         let count = self.delete(|kv| kv.lease == id);
         self.end_revision();
         count
@@ -170,7 +196,8 @@ impl EtcdModel {
             match write {
                 Operation::RequestPut(put) => self.put(put),
                 Operation::RequestDeleteRange(range) => {
-                    receipt.results.push(self.delete(|kv| in_range(&range.key, &range.range_end, &kv.key)) as i64);
+                    let deleted = self.delete(|kv| in_range(&range.key, &range.range_end, &kv.key));
+                    receipt.results.push(deleted as i64);
                 }
                 Operation::RequestRange(_) | Operation::RequestTxn(_) => {}
             }
@@ -182,18 +209,26 @@ impl EtcdModel {
     /// Returns the operations that the comparisons select. Each comparison tests a `mod_revision` for equality.
     fn select<'a>(&self, operation: &'a Operation, branches: &mut Vec<bool>) -> Vec<&'a Operation> {
         let Operation::RequestTxn(txn) = operation else { return vec![operation] };
-        let holds = |it: &pb::Compare| it.target_union == Some(TargetUnion::ModRevision(self.mod_revision(&it.key)));
+        let holds = |compare: &pb::Compare| {
+            let current = TargetUnion::ModRevision(self.mod_revision(&compare.key));
+            compare.target_union == Some(current)
+        };
         let succeeded = txn.compare.iter().all(holds);
         branches.push(succeeded);
         let branch = if succeeded { &txn.success } else { &txn.failure };
-        branch.iter().flat_map(|it| &it.request).flat_map(|operation| self.select(operation, branches)).collect()
+        let operations = branch.iter().flat_map(|entry| &entry.request);
+        operations.flat_map(|operation| self.select(operation, branches)).collect()
     }
 
     fn put(&mut self, put: &pb::PutRequest) {
-        let (mod_revision, current) = (self.revision() + 1, self.keys.get(&put.key).cloned());
-        let (create_revision, version) =
-            current.as_ref().map_or((mod_revision, 1), |kv| (kv.create_revision, kv.version + 1));
-        let (key, value) = (put.key.clone(), put.value.clone());
+        let mod_revision = self.revision() + 1;
+        let current = self.keys.get(&put.key).cloned();
+        let (create_revision, version) = match &current {
+            Some(kv) => (kv.create_revision, kv.version + 1),
+            None => (mod_revision, 1),
+        };
+        let key = put.key.clone();
+        let value = put.value.clone();
         let kv = pb::KeyValue { key, create_revision, mod_revision, version, value, lease: put.lease };
         self.keys.insert(kv.key.clone(), kv.clone());
         self.record(EventType::Put, kv, current);
@@ -201,7 +236,8 @@ impl EtcdModel {
 
     fn delete(&mut self, matches: impl Fn(&pb::KeyValue) -> bool) -> usize {
         let deleted: Vec<_> = self.keys.extract_if(.., |_, kv| matches(kv)).collect();
-        let (count, mod_revision) = (deleted.len(), self.revision() + 1);
+        let count = deleted.len();
+        let mod_revision = self.revision() + 1;
         for (key, current) in deleted {
             self.record(EventType::Delete, pb::KeyValue { key, mod_revision, ..Default::default() }, Some(current));
         }
@@ -209,7 +245,9 @@ impl EtcdModel {
     }
 
     fn record(&mut self, kind: EventType, kv: pb::KeyValue, current: Option<pb::KeyValue>) {
-        let prev_kv = self.replaced.entry(kv.key.clone()).or_insert(current).clone().filter(|_| kv.version != 1);
+        let before_request = self.replaced.entry(kv.key.clone()).or_insert(current);
+        let is_creation = kv.version == 1;
+        let prev_kv = if is_creation { None } else { before_request.clone() };
         self.events.push(pb::Event { r#type: kind.into(), kv: Some(kv), prev_kv });
     }
 
@@ -223,5 +261,10 @@ impl EtcdModel {
 
 /// Returns whether a range in etcd's notation includes a key.
 pub(super) fn in_range(start: &[u8], end: &[u8], key: &[u8]) -> bool {
-    if end.is_empty() { key == start } else { key >= start && (end == [0] || key < end) }
+    match end {
+        [] => key == start,
+        // A single zero byte stands for the end of the key space.
+        [0] => key >= start,
+        _ => key >= start && key < end,
+    }
 }

@@ -50,7 +50,8 @@ impl Users {
             Request::Elected => Ok(()),
             Request::Auth(change) if matches!(**change, Change::Login(_)) => Ok(()),
             _ if !self.enabled || checked == Some(self.revision) => Ok(()),
-            _ => Err(if checked.is_some() { Error::AuthOldRevision } else { Error::UserEmpty }),
+            _ if checked.is_some() => Err(Error::AuthOldRevision),
+            _ => Err(Error::UserEmpty),
         }
     }
 
@@ -59,7 +60,11 @@ impl Users {
         let adds_revision = match change {
             Change::Enable(true) if self.since(ROOT).is_none() => return Err(Error::NoRootUser),
             Change::Enable(true) if !self.has_root() => return Err(Error::NoRootRole),
-            Change::Enable(enabled) => std::mem::replace(&mut self.enabled, *enabled) && !enabled,
+            Change::Enable(enabled) => {
+                let is_turned_off = self.enabled && !enabled;
+                self.enabled = *enabled;
+                is_turned_off
+            }
             Change::AddUser(user) if self.users.contains_key(&user.name) => return Err(Error::UserExists),
             Change::AddUser(user) => {
                 self.users.insert(user.name.clone(), User { is_root: false, since: next });
@@ -74,16 +79,26 @@ impl Users {
                 self.find(&user.name)?.since = next;
                 true
             }
-            Change::GrantRole(grant) => !std::mem::replace(&mut self.find(grant.user.as_bytes())?.is_root, true),
+            Change::GrantRole(grant) => {
+                let user = self.find(grant.user.as_bytes())?;
+                let is_new_role = !user.is_root;
+                user.is_root = true;
+                is_new_role
+            }
             Change::Login(_) if !self.enabled => return Err(Error::AuthNotEnabled),
             Change::Login(login) => {
-                self.users.get(&login.user).filter(|user| user.since == login.since).ok_or(Error::AuthFailed)?;
+                let is_password_current = self.users.get(&login.user).is_some_and(|user| user.since == login.since);
+                if !is_password_current {
+                    return Err(Error::AuthFailed);
+                }
                 self.tokens.insert(login.token.digest.clone(), (login.user.clone(), self.revision));
                 false
             }
             _ => unreachable!("the simulator does not generate {change:?}"),
         };
-        self.revision += u64::from(adds_revision);
+        if adds_revision {
+            self.revision = next;
+        }
         Ok(())
     }
 
@@ -93,9 +108,13 @@ impl Users {
 
     /// Returns a replica's users, and those of this model's tokens that the replica has.
     pub(super) fn found_in(&self, view: View<'_>) -> Users {
-        let users = view.users().map(|it| (it.user.name.clone(), User { is_root: it.has_role(ROOT), since: it.since }));
+        let users = view.users().map(|stored| {
+            let user = User { is_root: stored.has_role(ROOT), since: stored.since };
+            (stored.user.name.clone(), user)
+        });
         let token = |digest: &Bytes| view.token(digest).map(|token| (digest.clone(), (token.user, token.issued)));
-        let (settings, tokens) = (view.auth(), self.tokens.keys().filter_map(token).collect());
+        let settings = view.auth();
+        let tokens = self.tokens.keys().filter_map(token).collect();
         Users { enabled: settings.enabled, revision: settings.revision, users: users.collect(), tokens }
     }
 }

@@ -19,7 +19,8 @@ impl EtcdChecker {
     /// # Errors
     /// The response does not hold exactly the watch's events up to the revision of its header.
     pub fn check_events(&self, watch: &pb::WatchCreateRequest, response: &pb::WatchResponse) -> Result<i64, Violation> {
-        let (from, through) = (watch.start_revision, response.header.map_or(0, |header| header.revision));
+        let from = watch.start_revision;
+        let through = response.header.map_or(0, |header| header.revision);
         let newest = self.model.revision();
         require!(through <= newest, PROGRESS, "a header has revision {through}, but the newest is {newest}");
         require!(through + 1 >= from, EVENTS, "a header moves a watch back from revision {from} to {through}");
@@ -48,7 +49,8 @@ impl EtcdChecker {
     /// # Errors
     /// No compaction has removed a revision that the watch needs.
     pub fn check_cancellation(&self, watch: &pb::WatchCreateRequest, compact_revision: i64) -> Result<(), Violation> {
-        let (from, oldest) = (watch.start_revision, self.model.oldest);
+        let from = watch.start_revision;
+        let oldest = self.model.oldest;
         require!(
             from < compact_revision && compact_revision <= oldest,
             "only compaction cancels a watch",
@@ -74,11 +76,14 @@ impl EtcdChecker {
 
     /// The events of a compaction's own revision may lack their previous values.
     fn is_delivered_as(&self, watch: &pb::WatchCreateRequest, expected: &pb::Event, event: &pb::Event) -> bool {
-        let has_right_previous = match &event.prev_kv {
-            None if !watch.prev_kv || self.model.compactions.contains(&revision(expected)) => true,
-            previous => watch.prev_kv && *previous == expected.prev_kv,
-        };
-        (event.r#type, &event.kv) == (expected.r#type, &expected.kv) && has_right_previous
+        if event.r#type != expected.r#type || event.kv != expected.kv {
+            return false;
+        }
+        if !watch.prev_kv {
+            return event.prev_kv.is_none();
+        }
+        let may_lack_previous = self.model.compactions.contains(&revision(expected));
+        event.prev_kv == expected.prev_kv || (may_lack_previous && event.prev_kv.is_none())
     }
 }
 

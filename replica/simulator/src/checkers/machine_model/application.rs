@@ -66,19 +66,24 @@ impl MachineModel {
             self.application.converted = None;
             return self.set_timer(Alarm::Backfill, 0);
         };
-        let (message, sent_in) = (message(to, order_key, self.state.ledger), self.height());
-        let mut open = self.application.messages.iter().filter(|sent| sent.awaits_answer()).map(|sent| &sent.message);
-        if !order_key.is_empty() && open.any(|it| it.destination == to && it.order_key == message.order_key) {
+        let message = message(to, order_key, self.state.ledger);
+        let sent_in = self.height();
+        let mut unanswered = self.application.messages.iter().filter(|sent| sent.awaits_answer());
+        let has_same_order =
+            |sent: &Sent| sent.message.destination == to && sent.message.order_key == message.order_key;
+        if !order_key.is_empty() && unanswered.any(has_same_order) {
             self.count(Kind::MessageWaited);
         }
         self.count(Kind::MessageSent);
         let is_recorded = self.level >= FeatureLevel::ATTEMPTS;
-        let delivery = Delivery::new(self.log_time.as_millis(), is_recorded && !self.application.has_unrecorded_worker);
+        let is_tracked = is_recorded && !self.application.has_unrecorded_worker;
+        let delivery = Delivery::new(self.log_time.as_millis(), is_tracked);
         let takes_turns = is_recorded && !order_key.is_empty();
         let sent = Sent { message, sent_in, takes_turns, delivery, ending: None, removed_in: None, key: None };
         self.application.messages.push(sent);
-        if let Some((id, delay_ms)) = stop.of(self.application.messages.len() as u64).filter(|_| is_recorded) {
-            self.stop(id, delay_ms.unwrap_or(0));
+        let id = self.application.messages.len() as u64;
+        if is_recorded && let Some((stopped_id, delay_ms)) = stop.of(id) {
+            self.stop(stopped_id, delay_ms.unwrap_or(0));
         }
     }
 
@@ -92,7 +97,12 @@ impl MachineModel {
         let reply = |is_done: bool| Ok(vec![u8::from(is_done)].into());
         match control {
             Control::Answer(answers) => {
-                return Ok(answers.iter().map(|it| u8::from(self.take_answer(it.key.id, Verdict::of(it)))).collect());
+                let mut settled = Vec::new();
+                for answer in &answers {
+                    let is_settled = self.take_answer(answer.key.id, Verdict::of(answer));
+                    settled.push(u8::from(is_settled));
+                }
+                return Ok(settled.into());
             }
             Control::Report(reports) => {
                 let replies: Vec<Reply> = reports.iter().map(|report| self.take_report(report)).collect();
@@ -105,10 +115,12 @@ impl MachineModel {
                 self.application.is_paused = is_paused;
             }
             Control::Cancel(_, id) if !self.sent(id).awaits_answer() => return reply(false),
-            Control::Cancel(_, id) => match self.cancel(id) {
-                true => self.count(Kind::MessageCancelled),
-                false => return Err(FailureCode::Busy.into()),
-            },
+            Control::Cancel(_, id) => {
+                if !self.cancel(id) {
+                    return Err(FailureCode::Busy.into());
+                }
+                self.count(Kind::MessageCancelled);
+            }
             Control::Discard(_, id) if self.sent(id).removed_in.is_some() => return reply(false),
             Control::Discard(_, id) => {
                 self.count(Kind::MessageDiscarded);
@@ -129,8 +141,11 @@ impl MachineModel {
             let is_left =
                 |key: &&Bytes| key.starts_with(BACKFILL_PREFIX) && Some(*key) > self.application.converted.as_ref();
             let key = self.key_values.keys().find(is_left).cloned();
-            self.call_job(Effects::of_backfill(key.as_deref(), self.sequence + 1))
-                .inspect_err(|_| self.count(Kind::BackfillFailed))?;
+            let effects = Effects::of_backfill(key.as_deref(), self.sequence + 1);
+            if let Err(failure) = self.call_job(effects) {
+                self.count(Kind::BackfillFailed);
+                return Err(failure);
+            }
             if key.is_none() {
                 self.count(Kind::BackfillEnded);
                 return Ok(());
@@ -151,7 +166,9 @@ impl MachineModel {
     /// Executes the first copy of a message that the service has sent to itself.
     pub(super) fn receive(&mut self, key: DeliveryKey, body: &Bytes) -> Outcome {
         let DeliveryKey { id, lane, .. } = key;
-        if self.application.received.range((lane, id + 1)..=(lane, u64::MAX)).next().is_some() {
+        let mut later_in_lane = self.application.received.range((lane, id + 1)..=(lane, u64::MAX));
+        if later_in_lane.next().is_some() {
+            // A late copy is harmless only if the sender already has its answer.
             if self.sent(id).awaits_answer() {
                 self.violate("a message has exactly one effect", format!("{key} was overtaken before its answer"));
             }

@@ -62,9 +62,17 @@ impl Delivery {
     /// Returns the milliseconds since the destination may first have acted, apart from a running attempt.
     fn uncertain_for(&self, now: Time) -> Option<u64> {
         let first = self.earlier().iter().find(|attempt| attempt.effect.is_none_or(Effect::may_have_acted));
-        let age =
-            |Attempt { began, .. }: &Attempt| (now.wall_ms - began.wall_ms).max((now.clock - began.clock) / 1_000);
-        first.map(age).max((!self.is_tracked).then_some(now.wall_ms - self.sent_at_ms))
+        let since_attempt = first.map(|Attempt { began, .. }| {
+            let by_wall = now.wall_ms - began.wall_ms;
+            let by_clock = (now.clock - began.clock) / 1_000;
+            by_wall.max(by_clock)
+        });
+        let since_sending = now.wall_ms - self.sent_at_ms;
+        if self.is_tracked {
+            return since_attempt;
+        }
+        // A worker that does not ask may have made an attempt as soon as the message existed.
+        Some(since_sending.max(since_attempt.unwrap_or(0)))
     }
 
     fn is_stopped(&self, now: Time) -> bool {
@@ -121,7 +129,10 @@ impl MachineModel {
         if self.level >= FeatureLevel::ATTEMPTS {
             self.count(Kind::AnswerUnrecorded);
             self.application.has_unrecorded_worker = true;
-            self.application.messages.iter_mut().for_each(|sent| sent.delivery.is_tracked = false);
+            // This worker may have sent any other message without asking too.
+            for sent in &mut self.application.messages {
+                sent.delivery.is_tracked = false;
+            }
         }
         self.conclude(id, verdict, 0)
     }
@@ -139,9 +150,13 @@ impl MachineModel {
     }
 
     fn begin(&mut self, id: u64, attempt: AttemptId, within_ms: u64) -> Reply {
-        let (now, is_paused) = (self.now(), self.application.is_paused);
-        let (last, is_running) = (self.delivery(id).last(), self.delivery(id).is_running());
-        if !(is_running && attempt == last) {
+        let now = self.now();
+        let is_paused = self.application.is_paused;
+        let last = self.delivery(id).last();
+        let is_running = self.delivery(id).is_running();
+        // A worker that repeats its request for the running attempt is granted it again.
+        let is_repeated = is_running && attempt == last;
+        if !is_repeated {
             if self.leaves_stopped(id) {
                 self.count(Kind::AttemptStopped);
                 return Reply::Done;
@@ -153,30 +168,39 @@ impl MachineModel {
             let over_at = now.clock + 1_000 * within_ms;
             self.delivery(id).attempts.push(Attempt { id: attempt, began: now, over_at, effect: None });
         }
-        // All workers of a run have the same settings.
-        let (count, uncertain_for_ms) = (self.delivery(id).count(), self.delivery(id).uncertain_for(now));
+
+        let count = self.delivery(id).count();
+        let uncertain_for_ms = self.delivery(id).uncertain_for(now);
+        // All workers of a run have the same settings, so a key never changes.
         Reply::Granted { count, uncertain_for_ms, is_key_changed: false }
     }
 
     fn end(&mut self, id: u64, attempt: AttemptId, effect: Effect, conclusion: &Conclusion) -> Reply {
-        let (now, delivery) = (self.now(), self.delivery(id));
-        let attempts = delivery.count() - u32::from(delivery.is_running() && effect == Effect::Skipped);
+        let now = self.now();
+        let delivery = self.delivery(id);
+        let mut attempts = delivery.count();
+        if delivery.is_running() && effect == Effect::Skipped {
+            attempts -= 1;
+        }
         let was_uncertain = delivery.uncertain_for(now).is_some();
-        let quiet_at =
-            quiet_at(delivery.earlier()).max(if delivery.is_running() { ongoing_until(effect, now) } else { 0 });
+        let mut quiet_at = quiet_at(delivery.earlier());
+        if delivery.is_running() {
+            quiet_at = quiet_at.max(ongoing_until(effect, now));
+        }
         let (verdict, held_until) = match conclusion {
             Conclusion::Result(response) => (Verdict::response(response), 0),
+            // A result counts from any attempt, but only the last attempt may conclude anything else.
             _ if attempt != delivery.last() => return delivery.pending(true),
             Conclusion::Retry(_) => {
-                delivery
-                    .attempts
-                    .last_mut()
-                    .into_iter()
-                    .filter(|last| last.effect.is_none())
-                    .for_each(|last| last.end(effect, now));
+                if let Some(last) = delivery.attempts.last_mut()
+                    && last.effect.is_none()
+                {
+                    last.end(effect, now);
+                }
                 return if self.leaves_stopped(id) { Reply::Done } else { self.delivery(id).pending(false) };
             }
             Conclusion::Refusal(response) if !was_uncertain => (Verdict::response(response), quiet_at),
+            // An earlier attempt may have acted, so the refusal does not prove that nothing happened.
             Conclusion::Refusal(_) => {
                 self.count(Kind::RefusalUncertain);
                 (Verdict::failure(true), quiet_at)
@@ -192,9 +216,13 @@ impl MachineModel {
     pub(super) fn stop(&mut self, id: u64, delay_ms: u64) {
         let now = self.now();
         let at = Time { wall_ms: now.wall_ms + delay_ms, clock: now.clock + 1_000 * delay_ms };
-        let is_earliest = |it: &Delivery| !it.is_stopped(now) && it.stop.is_none_or(|stop| at.clock < stop.clock);
-        if self.sent(id).awaits_answer() && is_earliest(self.delivery(id)) {
-            self.delivery(id).stop = Some(at);
+        if !self.sent(id).awaits_answer() {
+            return;
+        }
+        let delivery = self.delivery(id);
+        let is_earliest = !delivery.is_stopped(now) && delivery.stop.is_none_or(|stop| at.clock < stop.clock);
+        if is_earliest {
+            delivery.stop = Some(at);
             self.wake_at(id, at.clock);
         }
     }
@@ -213,8 +241,10 @@ impl MachineModel {
 
     /// Returns whether a message is stopped, and then leaves it to its timer.
     fn leaves_stopped(&mut self, id: u64) -> bool {
-        let (now, delivery) = (self.now(), self.delivery(id));
-        let (is_stopped, quiet_at) = (delivery.is_stopped(now), quiet_at(&delivery.attempts));
+        let now = self.now();
+        let delivery = self.delivery(id);
+        let is_stopped = delivery.is_stopped(now);
+        let quiet_at = quiet_at(&delivery.attempts);
         if is_stopped {
             self.wake_at(id, quiet_at);
         }
@@ -223,8 +253,10 @@ impl MachineModel {
 
     /// Returns the failure of a message with a stop, or sets its timer if it is too early for that.
     fn verdict_of_stop(&mut self, id: u64) -> Option<Verdict> {
-        let (now, delivery) = (self.now(), self.delivery(id));
-        let (stop, quiet_at) = (delivery.stop.expect("the message has a stop"), quiet_at(&delivery.attempts));
+        let now = self.now();
+        let delivery = self.delivery(id);
+        let stop = delivery.stop.expect("the message has a stop");
+        let quiet_at = quiet_at(&delivery.attempts);
         if !delivery.is_stopped(now) {
             self.wake_at(id, stop.clock);
             return None;
@@ -255,7 +287,8 @@ impl MachineModel {
 
     /// Ends a delivery. Returns false if the block has no room for the handler.
     fn conclude(&mut self, id: u64, verdict: Verdict, held_until: Micros) -> bool {
-        if self.has_turn(id) && self.clock >= held_until && self.steps >= BLOCK_STEPS_MAX {
+        let runs_handler_now = self.has_turn(id) && self.clock >= held_until;
+        if runs_handler_now && self.steps >= BLOCK_STEPS_MAX {
             self.count(Kind::AnswerPostponed);
             return false;
         }
@@ -283,7 +316,8 @@ impl MachineModel {
 
     /// Gives an answer to the handler, or holds it until its time and its turn have come.
     fn pass_on(&mut self, id: u64) -> Result<(), Failure> {
-        let (alarm, held_until) = (self.alarm(id), self.delivery(id).held_until);
+        let alarm = self.alarm(id);
+        let held_until = self.delivery(id).held_until;
         if !self.has_turn(id) {
             self.count(Kind::AnswerHeldForTurn);
             self.timers.remove(&alarm);
@@ -294,12 +328,17 @@ impl MachineModel {
             self.wake_at(id, held_until);
             return Ok(());
         }
-        let (height, sequence, sent) = (self.height(), self.sequence + 1, self.sent(id));
+        let height = self.height();
+        let sequence = self.sequence + 1;
+        let sent = self.sent(id);
         let ending = sent.ending.as_mut().expect("the message has an answer");
         // If the handler succeeds, no view shows this.
         ending.kept_in.get_or_insert(height);
         let effects = Effects::of_answer(id, &sent.message.tag, ending.verdict, sequence);
-        self.call_job(effects).inspect_err(|_| self.count(Kind::AnswerKept))?;
+        if let Err(failure) = self.call_job(effects) {
+            self.count(Kind::AnswerKept);
+            return Err(failure);
+        }
         self.count(Kind::AnswerHandled);
         self.remove(id);
         Ok(())

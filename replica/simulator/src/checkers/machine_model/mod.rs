@@ -163,7 +163,9 @@ impl MachineModel {
 
     /// Executes the next block. `executed` lists the requests that passed the session table, which has its own checks.
     pub fn apply(&mut self, commands: Vec<Bytes>, log_time: LogTime, mut executed: &[(SessionId, u64)]) -> BlockResult {
-        (self.steps, self.log_time) = (0, log_time);
+        self.steps = 0;
+        self.log_time = log_time;
+        // A raise of the level applies to its whole block, so look for one first.
         for command in &commands {
             if let Ok(Command::SetFeatureLevel { level }) = Command::decode(&**command) {
                 if self.level < FeatureLevel::ATTEMPTS && level >= FeatureLevel::ATTEMPTS {
@@ -185,7 +187,9 @@ impl MachineModel {
                 Ok(command) => self.command(command, &mut executed),
                 Err(_) => Some(self.control(Control::decode(command).expect("all commands are valid")).into()),
             };
-            self.result.outcomes.extend(outcome.map(|outcome| (encoded, outcome)));
+            if let Some(outcome) = outcome {
+                self.result.outcomes.push((encoded, outcome));
+            }
         }
         if self.level >= FeatureLevel::RETENTION {
             self.set_key_room(keys_before);
@@ -194,7 +198,8 @@ impl MachineModel {
         let status = &mut self.state.status;
         status.last_event = self.events.len() as u64;
         status.compacted_event = status.last_event.saturating_sub(self.plan.events);
-        (status.timers, status.idempotency_keys) = (self.timers.len() as u64, self.keys.len() as u64);
+        status.timers = self.timers.len() as u64;
+        status.idempotency_keys = self.keys.len() as u64;
         self.state.bytes = self.bytes();
         self.history.push(self.state.clone());
         std::mem::take(&mut self.result)
@@ -207,8 +212,9 @@ impl MachineModel {
             Command::Execute { session, sequence, body, .. } => {
                 if executed.first() == Some(&(session, sequence)) && self.advance_session(session, sequence) {
                     *executed = &executed[1..];
-                    let failure = self.request(&body).err();
-                    self.result.failures.extend(failure.map(|failure| (session, sequence, failure)));
+                    if let Err(failure) = self.request(&body) {
+                        self.result.failures.push((session, sequence, failure));
+                    }
                 }
             }
             Command::Resolve { session, sequence } => _ = self.advance_session(session, sequence),
@@ -258,7 +264,9 @@ impl MachineModel {
     fn advance_session(&mut self, session: SessionId, sequence: u64) -> bool {
         let last = self.sessions.entry(session).or_default();
         let is_next = sequence == *last + 1;
-        *last += u64::from(is_next);
+        if is_next {
+            *last = sequence;
+        }
         is_next
     }
 
@@ -290,10 +298,16 @@ impl MachineModel {
             return self.call(program, self.state.status.deployment.version, effects, self.bytes());
         }
         self.sequence += 1;
-        program.judge(request).inspect_err(|_| self.count(Kind::RolledBack))?;
+        if let Err(failure) = program.judge(request) {
+            self.count(Kind::RolledBack);
+            return Err(failure);
+        }
         let before = self.bytes();
         self.key_values.execute(request);
-        self.check_quota(before, self.bytes()).inspect_err(|_| self.key_values.undo())?;
+        if let Err(failure) = self.check_quota(before, self.bytes()) {
+            self.key_values.undo();
+            return Err(failure);
+        }
         Ok(Bytes::new())
     }
 
@@ -327,8 +341,10 @@ impl MachineModel {
         let entry = [effects.label, program.tag.into(), self.sequence, self.clock, version];
         let ledger = extend_ledger(self.state.ledger, entry);
         let output = Bytes::copy_from_slice(&ledger.to_le_bytes());
-        let errand = effects.errand.filter(|_| self.plan.is_application(program));
-        errand.map_or(Ok(()), |errand| self.check_errand(errand))?;
+        let errand = if self.plan.is_application(program) { effects.errand } else { None };
+        if let Some(errand) = errand {
+            self.check_errand(errand)?;
+        }
         if effects.fails {
             self.count(Kind::RolledBack);
             return Err(Failure::rejected(output));
@@ -361,17 +377,18 @@ impl MachineModel {
 
     fn set_timer(&mut self, name: Alarm, delay_ms: u64) {
         let delay = delay_ms * 1_000;
-        self.timers
-            .insert(name, Timer { deadline: self.clock + delay.max(1), delay, set_in: self.height(), retry: None });
+        let timer = Timer { deadline: self.clock + delay.max(1), delay, set_in: self.height(), retry: None };
+        self.timers.insert(name, timer);
     }
 
     /// Sets a timer again after its handler has failed.
     fn retry(&mut self, name: Alarm, doublings: u8) {
-        let retry =
-            (self.level >= FeatureLevel::TIMER_BACKOFF).then_some((self.state.status.deployment.version, doublings));
         self.result.failed_timers += 1;
         self.set_timer(name.clone(), TIMER_RETRY_MS << doublings);
-        self.timers.entry(name).and_modify(|it| it.retry = retry);
+        if self.level >= FeatureLevel::TIMER_BACKOFF {
+            let timer = self.timers.get_mut(&name).expect("the timer was just set");
+            timer.retry = Some((self.state.status.deployment.version, doublings));
+        }
     }
 
     /// Returns whether a handler has failed more than once, and last with the active code.
@@ -381,21 +398,30 @@ impl MachineModel {
     }
 
     fn tick(&mut self, elapsed: Micros) {
-        let interval = self.clock / RETRY_INTERVAL;
+        let interval_before = self.clock / RETRY_INTERVAL;
         self.clock += if self.timers.is_empty() { elapsed } else { elapsed.min(TICK_MAX) };
         self.trim_keys();
         while self.forget_key(self.plan.key_age.1) {}
-        let (clock, version) = (self.clock, self.state.status.deployment.version);
+        let clock = self.clock;
+        let version = self.state.status.deployment.version;
         let is_outdated = |timer: &Timer| timer.retry.is_some_and(|(failed, _)| failed != version);
+        let begins_interval = clock / RETRY_INTERVAL > interval_before;
         let is_due = |timer: &Timer| {
-            (timer.deadline <= clock || is_outdated(timer))
-                && (timer.retry.is_none() || clock / RETRY_INTERVAL > interval)
+            // Retries run only in the first tick of an interval.
+            if timer.retry.is_some() && !begins_interval {
+                return false;
+            }
+            // New code need not wait out the delay that the old code has earned.
+            timer.deadline <= clock || is_outdated(timer)
         };
         let mut failed_steps = 0;
-        while let Some((name, &timer)) =
-            self.timers.iter().filter(|(_, it)| is_due(it)).min_by_key(|(_, it)| (it.retry, it.deadline))
-        {
-            let (name, before, steps) = (name.clone(), self.bytes(), self.steps);
+        loop {
+            let due = self.timers.iter().filter(|(_, timer)| is_due(timer));
+            // `None` sorts first, so the retries follow all other timers.
+            let Some((name, &timer)) = due.min_by_key(|(_, timer)| (timer.retry, timer.deadline)) else { return };
+            let name = name.clone();
+            let before = self.bytes();
+            let steps = self.steps;
             self.timers.remove(&name);
             self.count(Kind::TimerFired);
             let micros = if is_outdated(&timer) { 0 } else { timer.delay };
@@ -408,7 +434,11 @@ impl MachineModel {
             };
             if result.is_err() {
                 self.count(Kind::TimerFailed);
-                self.retry(name, timer.retry.map_or(0, |(_, doublings)| RETRY_DOUBLINGS_MAX.min(doublings + 1)));
+                let doublings = match timer.retry {
+                    Some((_, doublings)) => RETRY_DOUBLINGS_MAX.min(doublings + 1),
+                    None => 0,
+                };
+                self.retry(name, doublings);
                 failed_steps += self.steps - steps;
                 if timer.retry.is_some() || failed_steps > elapsed * FAILED_STEPS_PER_MICRO {
                     return;
@@ -430,10 +460,13 @@ impl MachineModel {
             }
             let outcome = key.outcome.clone();
             self.count(Kind::KeyRecalled);
-            return self.check_budget().map_or_else(|failure| Outcome::Failed { failure }, |()| outcome);
+            return match self.check_budget() {
+                Ok(()) => outcome,
+                Err(failure) => Outcome::Failed { failure },
+            };
         }
-        let limit = self.plan.retention().key_bytes * if self.keys_may_grow() { KEY_GROWTH_MAX } else { 1 };
-        let limit = limit.max(self.key_room);
+        let growth = if self.keys_may_grow() { KEY_GROWTH_MAX } else { 1 };
+        let limit = self.key_room.max(growth * self.plan.retention().key_bytes);
         while self.key_bytes() >= limit && self.forget_key(self.plan.key_age.0) {}
         if self.key_bytes() >= limit {
             return self.refuse(Kind::KeyTableFull, FailureCode::Busy).into();
@@ -443,6 +476,7 @@ impl MachineModel {
             Some(body) => self.request(body).into(),
             None => self.refuse(Kind::DiskFull, FailureCode::DiskFull).into(),
         };
+        // A key is remembered if the machine was called or the leader refused the request.
         if self.sequence > calls || body.is_none() {
             self.count(Kind::KeyExecuted);
             if let Some(since) = self.key_heights.insert(name.clone(), self.height()) {
@@ -485,7 +519,10 @@ impl MachineModel {
 
     fn upload(&mut self, upload: CodeUpload, offset: u32, bytes: &[u8]) -> Result<(), Failure> {
         let deployment = &mut self.state.status.deployment;
-        let received = deployment.staged.filter(|staged| staged.upload == upload).map_or(0, |staged| staged.received);
+        let received = match deployment.staged {
+            Some(staged) if staged.upload == upload => staged.received,
+            _ => 0,
+        };
         if deployment.stored(upload.id).is_some() || offset < received {
             self.count(Kind::ChunkRepeated);
             return Ok(());
@@ -494,7 +531,8 @@ impl MachineModel {
             return self.refuse(Kind::UploadConflict, FailureCode::Conflict);
         }
         let staged = StagedCode { upload, received: offset + bytes.len() as u32 };
-        if deployment.staged.replace(staged).is_some_and(|before| before.upload != upload && !before.is_complete()) {
+        let staged_before = deployment.staged.replace(staged);
+        if staged_before.is_some_and(|before| before.upload != upload && !before.is_complete()) {
             self.count(Kind::UploadReplaced);
         }
         self.result.counters.add_many(Kind::Uploaded, staged.is_complete().into());
@@ -510,6 +548,7 @@ impl MachineModel {
         if deployment.version != expected_version {
             return self.refuse(Kind::ActivationStale, FailureCode::Conflict);
         }
+        // The code must have been stored before this block, and still be stored.
         let before_block = &self.history.last().expect("the history starts at the genesis").status.deployment;
         let Some(code) = before_block.stored(id).and(deployment.stored(id)) else {
             return self.refuse(Kind::NoCode, FailureCode::NoCode);
@@ -530,7 +569,9 @@ impl MachineModel {
             deployment.staged.take_if(|staged| staged.upload == code);
             deployment.previous = deployment.active.replace(code);
         }
-        (deployment.version, deployment.limits, deployment.failed) = (deployment.version + 1, limits, None);
+        deployment.version += 1;
+        deployment.limits = limits;
+        deployment.failed = None;
         self.state.status.deployment = deployment;
         Ok(())
     }

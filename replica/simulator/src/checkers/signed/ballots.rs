@@ -29,6 +29,7 @@ impl Ballots {
 impl SignedCheckers {
     /// Checks a ballot that its signer sends, alone or in a certificate. Returns false if it was sent before.
     pub fn on_ballot(&mut self, me: Slot, ballot: Ballot, counters: &mut Counters) -> Result<bool, Violation> {
+        // An untrusted voter may sign anything, and `may_have_quorum` assumes that it has.
         if self.untrusted.contains(&me) {
             return Ok(false);
         }
@@ -51,20 +52,25 @@ impl SignedCheckers {
 
     /// Checks that a voter prevotes against its last precommit only if there was a polka for the new block since.
     fn check_lock(&self, me: Slot, prevote: Ballot, counters: &mut Counters) -> Result<(), Violation> {
-        let own = self.ballots.of_height(prevote.height).filter(|(voter, _)| *voter == me).map(|(_, ballot)| ballot);
-        let mut locks = own.filter(|it| it.step == Step::Precommit && it.block.is_some() && it.round < prevote.round);
-        if let Some(lock) = locks.next_back().filter(|lock| lock.block != prevote.block) {
-            let has_polka = |round| self.may_have_quorum(me, Ballot { round, ..prevote });
-            require!((lock.round..prevote.round).any(has_polka), "locks hold", "{me} sends {prevote} after {lock}");
-            counters.add(Kind::Unlocked);
+        let own = self.ballots.of_height(prevote.height).filter(|(voter, _)| *voter == me);
+        let is_lock =
+            |ballot: &&Ballot| ballot.step == Step::Precommit && ballot.block.is_some() && ballot.round < prevote.round;
+        let Some(lock) = own.map(|(_, ballot)| ballot).rfind(is_lock) else { return Ok(()) };
+        if lock.block == prevote.block {
+            return Ok(());
         }
+        let has_polka = |round| self.may_have_quorum(me, Ballot { round, ..prevote });
+        require!((lock.round..prevote.round).any(has_polka), "locks hold", "{me} sends {prevote} after {lock}");
+        counters.add(Kind::Unlocked);
         Ok(())
     }
 
     /// Checks that a quorum has precommitted a block, and returns the first round in which it may have.
     pub(super) fn check_decision(&self, me: Slot, block: BlockRef) -> Result<u32, Violation> {
         let precommit = |round| Ballot::vote(block.height, round, Step::Precommit, Some(block.hash));
-        let round = (0..=self.ballots.last_round(block.height) + 1).find(|it| self.may_have_quorum(me, precommit(*it)));
+        // No trusted voter has sent a ballot after the last round, so the next round stands for all later ones.
+        let mut rounds = 0..=self.ballots.last_round(block.height) + 1;
+        let round = rounds.find(|round| self.may_have_quorum(me, precommit(*round)));
         round.ok_or_else(|| Violation {
             property: "a decision has a quorum",
             detail: format!("{me} applies {block} {}, which too few voters have precommitted", block.hash),
@@ -73,12 +79,19 @@ impl SignedCheckers {
 
     /// Returns false if `me` cannot have seen a quorum for a vote. Its own vote may be durable but unsent.
     fn may_have_quorum(&self, me: Slot, vote: Ballot) -> bool {
+        // The voters of a height are unknown until the block below it has been applied.
         let Some(configuration) = self.configuration_at(vote.height) else { return true };
-        let may_have_signed = |voter: &&Slot| match self.ballots.0.get(&(vote.height, vote.round, vote.step, **voter)) {
-            _ if self.untrusted.contains(voter) => true,
-            Some(sent) => *sent == vote,
-            None => **voter == me,
+        let may_have_signed = |voter: Slot| {
+            if self.untrusted.contains(&voter) {
+                return true;
+            }
+            match self.ballots.0.get(&(vote.height, vote.round, vote.step, voter)) {
+                Some(sent) => *sent == vote,
+                None => voter == me,
+            }
         };
-        3 * configuration.voters().keys().filter(may_have_signed).count() > 2 * configuration.voters().len()
+        let voters = configuration.voters();
+        let signers = voters.keys().filter(|voter| may_have_signed(**voter)).count();
+        3 * signers > 2 * voters.len()
     }
 }

@@ -23,17 +23,19 @@ impl Governance {
     pub(super) fn pass(&mut self, header: &BlockHeader, proposal: &Proposal, approvals: &[Approval]) -> bool {
         let Some(council) = &self.council else { return false };
         let keys: BTreeSet<_> = approvals.iter().map(|approval| approval.key).collect();
-        let is_in_order = (proposal.service, proposal.number) == (header.service, self.passed + 1)
-            && header.log_time <= proposal.expires
-            && keys.len() >= council.threshold()
-            && keys.iter().all(|key| council.member(key).is_some())
-            && self.forged_in != Some(*header);
-        if is_in_order && forged_approval(&self.verifier, proposal, approvals).is_some() {
-            self.forged_in = Some(*header);
-        } else if is_in_order {
-            (self.passed, self.permitted) = (proposal.number, Some((proposal.steps[0].clone(), proposal.expires)));
-            return true;
+        let is_next = proposal.service == header.service && proposal.number == self.passed + 1;
+        let is_expired = header.log_time > proposal.expires;
+        let is_approved = keys.len() >= council.threshold() && keys.iter().all(|key| council.member(key).is_some());
+        let follows_forgery = self.forged_in == Some(*header);
+        if !is_next || is_expired || !is_approved || follows_forgery {
+            return false;
         }
-        false
+        if forged_approval(&self.verifier, proposal, approvals).is_some() {
+            self.forged_in = Some(*header);
+            return false;
+        }
+        self.passed = proposal.number;
+        self.permitted = Some((proposal.steps[0].clone(), proposal.expires));
+        true
     }
 }

@@ -27,8 +27,8 @@ pub(super) struct Frames {
     signed_bytes: usize,
     largest_bytes: usize,
     decided: BTreeSet<Digest>,
-    /// The lists of client keys that each block can return. A request for them sees all additions and revocations of its
-    /// own block, but only the earlier changes of the council.
+    /// The lists of client keys that each block can return. A request for them sees all additions and revocations of
+    /// its own block, but only the earlier changes of the council.
     listings: BTreeMap<Height, Vec<Bytes>>,
     level: FeatureLevel,
     governance: Governance,
@@ -36,18 +36,17 @@ pub(super) struct Frames {
 
 impl Frames {
     pub fn new(admin: PublicKey) -> Self {
-        let (keys, signed, decided, listings, level, governance) = Default::default();
         Frames {
             admin,
             admin_sequence: 0,
-            keys,
-            signed,
+            keys: BTreeSet::new(),
+            signed: BTreeSet::new(),
             signed_bytes: 0,
             largest_bytes: 0,
-            decided,
-            listings,
-            level,
-            governance,
+            decided: BTreeSet::new(),
+            listings: BTreeMap::new(),
+            level: FeatureLevel::default(),
+            governance: Governance::default(),
         }
     }
 
@@ -65,7 +64,10 @@ impl Frames {
         for request in requests(frame) {
             match request {
                 Request::AddClientKey(key) => _ = self.keys.insert(key),
-                Request::RevokeClientKey(key) => counters.add_many(Kind::KeyRevoked, self.keys.remove(&key).into()),
+                Request::RevokeClientKey(key) => {
+                    let was_known = self.keys.remove(&key);
+                    counters.add_many(Kind::KeyRevoked, was_known.into());
+                }
                 _ => {}
             }
         }
@@ -74,17 +76,22 @@ impl Frames {
     /// Executes the requests that concern the council, which follow the other changes of their block.
     fn govern(&mut self, header: &BlockHeader, controls: Vec<Control>, counters: &mut Counters) {
         let mut listings = vec![self.listing()];
-        for control in controls.into_iter().filter(|_| self.level >= FeatureLevel::COUNCILS).collect::<Vec<_>>() {
+        let controls = if self.level >= FeatureLevel::COUNCILS { controls } else { Vec::new() };
+        for control in controls {
             match control {
                 Control::SetCouncil(council) => {
-                    let former = self.governance.council.replace(council.clone());
-                    former.iter().flat_map(|it| it.members()).for_each(|it| _ = self.keys.remove(&PublicKey(it.key)));
+                    if let Some(former) = self.governance.council.replace(council.clone()) {
+                        for member in former.members() {
+                            self.keys.remove(&PublicKey(member.key));
+                        }
+                    }
                     self.keys.extend(council.members().iter().map(|member| PublicKey(member.key)));
                     listings.push(self.listing());
                     counters.add(Kind::CouncilSet);
                 }
                 Control::Pass(proposal, approvals) => {
-                    counters.add_many(Kind::ProposalPassed, self.governance.pass(header, &proposal, &approvals).into());
+                    let has_passed = self.governance.pass(header, &proposal, &approvals);
+                    counters.add_many(Kind::ProposalPassed, has_passed.into());
                 }
                 _ => {}
             }
@@ -111,7 +118,10 @@ impl SignedCheckers {
         self.frames.signed.insert(frame.id());
         self.frames.signed_bytes += frame.as_bytes().len();
         self.frames.largest_bytes = self.frames.largest_bytes.max(frame.as_bytes().len());
-        frame.requests().iter().filter_map(command).try_for_each(|command| self.clients.on_submit(&command))
+        for command in frame.requests().iter().filter_map(command) {
+            self.clients.on_submit(&command)?;
+        }
+        Ok(())
     }
 
     /// Returns the size of all those frames.
@@ -125,7 +135,12 @@ impl SignedCheckers {
     }
 
     pub fn is_authorized(&self, key: &PublicKey) -> bool {
-        (*key == self.frames.admin && self.governance().council.is_none()) || self.is_client(key)
+        self.is_admin(key) || self.is_client(key)
+    }
+
+    /// The admin's key has authority only until a council is set.
+    fn is_admin(&self, key: &PublicKey) -> bool {
+        *key == self.frames.admin && self.governance().council.is_none()
     }
 
     pub fn is_client(&self, key: &PublicKey) -> bool {
@@ -148,17 +163,25 @@ impl SignedCheckers {
         applied: &AppliedBlock,
         counters: &mut Counters,
     ) -> Result<(), Violation> {
-        let (block, body) = (applied.block, Body::from_bytes(&applied.body).expect("a decided body is well-formed"));
-        let (mut authorized, mut change, mut controls) = (BTreeSet::new(), None, Vec::new());
+        let block = applied.block;
+        let body = Body::from_bytes(&applied.body).expect("a decided body is well-formed");
+        let mut authorized = BTreeSet::new();
+        let mut change = None;
+        let mut controls = Vec::new();
         self.frames.level = self.frames.level.max(Body::level_of(&applied.body));
         for frame in &body.frames {
             let signer = frame.signer();
-            let (configuration, id) = (self.configuration(), signer.replica_id());
-            let is_of_member =
-                configuration.slot_of(id).is_some() || configuration.removed().values().any(|it| *it == id);
+            let configuration = self.configuration();
+            let id = signer.replica_id();
+            let was_member = configuration.removed().values().any(|removed| *removed == id);
+            let is_of_member = configuration.slot_of(id).is_some() || was_member;
+            // Replicas sign frames of their own, which `on_signed` does not see.
             let is_signed = self.frames.signed.contains(&frame.id()) || is_of_member;
             require!(is_signed, "only signed frames are decided", "{block} has a frame that {signer:.8} did not sign");
-            counters.add_many(Kind::FrameReplayed, (!self.frames.decided.insert(frame.id())).into());
+            let is_new = self.frames.decided.insert(frame.id());
+            if !is_new {
+                counters.add(Kind::FrameReplayed);
+            }
             if !self.is_authorized(&signer) {
                 // Members send frames of their own after every restart.
                 counters.add_many(Kind::FrameUnauthorized, (!is_of_member).into());
@@ -168,19 +191,23 @@ impl SignedCheckers {
                 Request::Command(Command::Execute { session, sequence, .. }) => Some((session, sequence)),
                 _ => None,
             }));
-            let is_admin = signer == self.frames.admin && self.governance().council.is_none();
-            let is_step = |(step, expires): &mut (Step, _)| {
-                frame.requests().iter().map(Step::of).eq([step.clone()]) && header.log_time <= *expires
+            let is_admin = self.is_admin(&signer);
+            // A resolution permits its request once, alone in a frame, and until it expires.
+            let permits_frame = |(step, expires): &mut (Step, _)| {
+                let steps = frame.requests().iter().map(Step::of);
+                steps.eq([step.clone()]) && header.log_time <= *expires
             };
-            let is_step = self.frames.governance.permitted.take_if(is_step).is_some();
+            let is_step = self.frames.governance.permitted.take_if(permits_frame).is_some();
             let may_act = is_step || (is_admin && self.frames.take_sequence(frame, counters));
             if may_act {
                 self.frames.change_keys(frame, counters);
             }
-            if is_admin || is_step {
-                change = change.or(frame.membership_change().filter(|(_, epoch)| *epoch == header.epoch));
+            // The first change for the block's epoch counts. A replayed frame is harmless, because it names its epoch.
+            if (is_admin || is_step) && change.is_none() {
+                change = frame.membership_change().filter(|(_, epoch)| *epoch == header.epoch);
             }
             let decoded = frame.requests().iter().filter_map(|request| Control::decode(request).ok());
+            // A proposal carries its authority in its approvals, so any authorized key may submit it.
             controls.extend(decoded.filter(|control| may_act || matches!(control, Control::Pass(..))));
         }
         self.frames.govern(header, controls, counters);
@@ -197,7 +224,9 @@ impl SignedCheckers {
     /// Checks a correct replica's receipt for a frame.
     pub fn on_receipt(&mut self, frame: &Frame, receipt: &Receipt, counters: &mut Counters) -> Result<(), Violation> {
         for (request, reply) in frame.requests()[receipt.offset as usize..].iter().zip(&receipt.replies) {
-            command(request).map_or(Ok(()), |command| self.clients.on_outcome(&command, &reply.outcome, counters))?;
+            if let Some(command) = command(request) {
+                self.clients.on_outcome(&command, &reply.outcome, counters)?;
+            }
         }
         let height = receipt.statement.height;
         if requests(frame).next() == Some(Request::ClientKeys) {

@@ -87,8 +87,11 @@ impl SignedCheckers {
 
     /// Returns the configuration that decides a height, if the block below it has been applied.
     fn configuration_at(&self, height: Height) -> Option<&Configuration> {
-        let found = self.configurations.iter().rfind(|(since, _)| *since < height);
-        found.map(|(_, configuration)| configuration).filter(|_| height <= self.height().next())
+        if height > self.height().next() {
+            return None;
+        }
+        let (_, configuration) = self.configurations.iter().rfind(|(since, _)| *since < height)?;
+        Some(configuration)
     }
 
     /// Records a reading of a wall clock. After that clock steps back, a replica carries its time on with a monotonic
@@ -97,7 +100,8 @@ impl SignedCheckers {
         let (leading, since) = self.leading_clock;
         self.latest_clock = leading + ((now - since) * (1_000 + drift)).div_ceil(1_000_000);
         if wall > self.latest_clock {
-            (self.latest_clock, self.leading_clock) = (wall, (wall, now));
+            self.latest_clock = wall;
+            self.leading_clock = (wall, now);
         }
     }
 
@@ -106,11 +110,13 @@ impl SignedCheckers {
         self.headers.insert(hash, *header);
     }
 
-    /// Checks a block that a correct replica has applied.
+    /// Checks agreement: all correct replicas apply the same block at a height, and reach the same state. The first
+    /// application also checks the block's quorum, timestamp and frames.
     pub fn on_applied(&mut self, me: Slot, applied: &AppliedBlock, counters: &mut Counters) -> Result<(), Violation> {
         let block = applied.block;
         if let Some((known, digest)) = self.log.get(block.height.get() as usize - 1) {
-            let (hash, other) = (block.hash, known.hash);
+            let hash = block.hash;
+            let other = known.hash;
             require!(block == *known, AGREEMENT, "{me} applies {block} {hash}, but another applied {known} {other}");
             require!(applied.digest == *digest, "equal states", "{me} has another digest after {block}");
             return Ok(());
@@ -137,8 +143,12 @@ impl SignedCheckers {
     /// Checks that a faulty proposer has not moved log time further than the voters may allow.
     fn check_timestamp(&self, header: &BlockHeader, tick: u64, round: u32) -> Result<(), Violation> {
         let parent = self.headers.get(&header.parent).map_or(0, |parent| parent.log_time.as_millis());
-        let latest = (parent + tick / 1_000).max(self.latest_clock + (CLOCK_TOLERANCE_MS << round.min(20)));
-        let (time, height) = (header.log_time.as_millis(), header.height);
+        let tolerance = CLOCK_TOLERANCE_MS << round.min(20);
+        let latest_by_clock = self.latest_clock + tolerance;
+        let latest_by_tick = parent + tick / 1_000;
+        let latest = latest_by_tick.max(latest_by_clock);
+        let time = header.log_time.as_millis();
+        let height = header.height;
         require!(
             (parent..=latest).contains(&time),
             "timestamps follow the clocks",
@@ -147,7 +157,7 @@ impl SignedCheckers {
         Ok(())
     }
 
-    /// Checks a snapshot that a correct replica has installed.
+    /// Checks that a correct replica installs only the snapshot of a decided block.
     pub fn on_installed(&self, me: Slot, snapshot: SnapshotRef) -> Result<(), Violation> {
         let known = self.log.get(snapshot.block.height.get() as usize - 1).map(|(block, _)| *block);
         require!(known == Some(snapshot.block), AGREEMENT, "{me} installs {snapshot}, whose block was not decided");
