@@ -73,16 +73,19 @@ impl Context {
 
     /// Follows the engine's chain.
     pub fn observe<D: Disk>(&mut self, engine: &mut Engine<D>, now: Moment, wall: LogTime) -> Result<(), ReadError> {
-        (self.now, self.wall) = (now, wall);
+        self.now = now;
+        self.wall = wall;
         let head = engine.progress().head;
-        if std::mem::replace(&mut self.height, head.next()) == head.next() {
+        if self.height == head.next() {
             return Ok(());
         }
+        self.height = head.next();
         if let Some(decided) = engine.certified_blocks(now, head.prev())?.pop() {
             let header = decided.block.header();
             let epoch = Epoch::new(header.epoch.get() + u64::from(header.change.is_some()));
             if let Some(configuration) = engine.history().and_then(|history| history.configuration(epoch)) {
-                (self.configuration, self.head) = (configuration.clone(), Some(decided));
+                self.configuration = configuration.clone();
+                self.head = Some(decided);
             }
         }
         Ok(())
@@ -186,7 +189,8 @@ impl Context {
 
     /// Sends a peer a proposal and both votes for it.
     pub fn propose(&mut self, to: Slot, round: u32, block: Block) {
-        let (height, hash) = (block.height(), block.hash());
+        let height = block.height();
+        let hash = block.hash();
         self.send(to, &self.proposal(round, block));
         self.send(to, &self.support(height, round, Some(hash)));
     }
@@ -207,7 +211,8 @@ impl Context {
 
     /// Sends a message after `delay` microseconds, but not before those that were delayed earlier.
     pub fn send_later(&mut self, delay: u64, to: Slot, message: &Message) {
-        let (epoch, message) = (self.configuration.epoch(), PeerMessage::Byzantine(message.encode()));
+        let epoch = self.configuration.epoch();
+        let message = PeerMessage::Byzantine(message.encode());
         self.delayed.push_back((self.now.plus(delay), Outgoing::new(to, epoch, message)));
     }
 

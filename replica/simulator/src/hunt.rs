@@ -60,7 +60,8 @@ pub fn hunt(part: &str, scenario: Scenario, max_seeds: u64, jobs: usize) -> bool
 /// Returns the lowest seed in `from..to` that fails, and its violation.
 fn first_violation(scenario: Scenario, from: u64, to: u64, jobs: usize) -> Option<(u64, Violation)> {
     // Seeds are taken in order and every started seed runs to its end, so no seed below the lowest failure is skipped.
-    let (next, lowest) = (AtomicU64::new(from), AtomicU64::new(to));
+    let next = AtomicU64::new(from);
+    let lowest = AtomicU64::new(to);
     let work = || {
         let mut found = None;
         loop {

@@ -25,7 +25,12 @@ pub const SIMPLIFICATIONS: [Simplification; 56] = [
     ("bulk-writes", |plan| plan.etcd.iter_mut().for_each(|etcd| etcd.bulk = 0)),
     ("ttl-restarts", |plan| plan.etcd.iter_mut().for_each(|etcd| etcd.restarts = 0)),
     ("users", |plan| plan.etcd.iter_mut().for_each(|etcd| etcd.accounts = 0)),
-    ("late-watches", |plan| plan.etcd.iter_mut().for_each(|etcd| (etcd.late_hubs, etcd.late_readers) = (0, 0))),
+    ("late-watches", |plan| {
+        if let Some(etcd) = &mut plan.etcd {
+            etcd.late_hubs = 0;
+            etcd.late_readers = 0;
+        }
+    }),
     ("other-watchers", |plan| plan.etcd.iter_mut().for_each(|etcd| etcd.watchers = 1)),
     ("faulty-replicas", |plan| plan.byzantine.faulty.clear()),
     ("straggler", |plan| plan.byzantine.straggler = None),
@@ -60,15 +65,30 @@ pub const SIMPLIFICATIONS: [Simplification; 56] = [
     ("power-cuts", |plan| plan.power = 0),
     ("absent-minorities", |plan| plan.faulty_minority = false),
     ("very-old-messages", |plan| plan.very_old = 0),
-    ("losses", |plan| (plan.peer_links.loss, plan.client_links.loss) = (0, 0)),
+    ("losses", |plan| {
+        plan.peer_links.loss = 0;
+        plan.client_links.loss = 0;
+    }),
     ("duplicates", |plan| plan.peer_links.duplicate = 0),
-    ("reordering", |plan| (plan.peer_links.reorder, plan.client_links.reorder) = (0, 0)),
-    ("delays", |plan| (plan.peer_links.late, plan.client_links.late) = (0, 0)),
+    ("reordering", |plan| {
+        plan.peer_links.reorder = 0;
+        plan.client_links.reorder = 0;
+    }),
+    ("delays", |plan| {
+        plan.peer_links.late = 0;
+        plan.client_links.late = 0;
+    }),
     ("slow-links", |plan| plan.micros_per_kib = 0),
     ("distance", |plan| plan.round_trip = 0),
-    ("express-lanes", |plan| (plan.has_express_lanes, plan.round_trip) = (false, 0)),
+    ("express-lanes", |plan| {
+        plan.has_express_lanes = false;
+        plan.round_trip = 0;
+    }),
     ("reads", |plan| plan.clients.reads = 0),
-    ("bursts", |plan| (plan.clients.burst, plan.clients.in_flight) = (1, 1)),
+    ("bursts", |plan| {
+        plan.clients.burst = 1;
+        plan.clients.in_flight = 1;
+    }),
     ("other-clients", |plan| plan.clients.count = 1),
     // Each of these three steps halves the duration of the fault phase.
     ("half-of-the-time", |plan| plan.chaos = (plan.chaos / 2).max(SECOND)),

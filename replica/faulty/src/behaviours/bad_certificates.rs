@@ -39,7 +39,8 @@ impl BadCertificates {
 /// Returns a bad certificate for a block that nobody has voted for. `real` is the certificate of its parent.
 fn bad_certificate(context: &mut Context, block: &Block, step: Step, real: Certificate) -> Certificate {
     let ballot = Ballot::vote(block.height(), 0, step, Some(block.hash()));
-    let (own, quorum) = (context.sign(ballot).signature, context.configuration.quorum());
+    let own = context.sign(ballot).signature;
+    let quorum = context.configuration.quorum();
     let mut signatures: Vec<Signature> = match context.below(7) {
         0 => return real,
         1 => real.signatures,
@@ -58,7 +59,8 @@ fn bad_certificate(context: &mut Context, block: &Block, step: Step, real: Certi
 
 /// Returns a real block whose certificate is padded, out of order, or has a repeated signer.
 fn non_canonical(context: &mut Context, mut real: CertifiedBlock) -> CertifiedBlock {
-    let (own, signatures) = (context.sign(real.certificate.ballot).signature, &mut real.certificate.signatures);
+    let own = context.sign(real.certificate.ballot).signature;
+    let signatures = &mut real.certificate.signatures;
     match context.below(3) {
         0 => signatures.push(own),
         1 => signatures.reverse(),
@@ -68,7 +70,8 @@ fn non_canonical(context: &mut Context, mut real: CertifiedBlock) -> CertifiedBl
 }
 
 fn bad_message(context: &mut Context) -> Option<Message> {
-    let (head, kind) = (context.head.clone()?, context.below(6));
+    let head = context.head.clone()?;
+    let kind = context.below(6);
     let change = (kind == 0).then_some(Change::AddStandby { replica: ReplicaId::from_bytes([7; 16]) });
     let mut block = context.next_block(&Body::default(), change)?;
     if context.percent(10) {

@@ -35,7 +35,8 @@ impl Behaviour for BadVotes {
             && context.percent(30)
         {
             let Ballot { height, round, block, .. } = ballots[0].ballot;
-            let (step, block) = (context.pick(&[Step::Prevote, Step::Precommit]), context.pick(&[block, block, None]));
+            let step = context.pick(&[Step::Prevote, Step::Precommit]);
+            let block = context.pick(&[block, block, None]);
             let votes = bad_votes(context, Ballot::vote(height, round, step, block));
             context.send(to, &Message::Ballots(votes));
         }

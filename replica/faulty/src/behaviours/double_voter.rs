@@ -14,7 +14,8 @@ impl Behaviour for DoubleVoter {
         if !context.is_own(&signed) || signed.ballot.step == Step::Propose || context.percent(40) {
             return true;
         }
-        let block = (signed.ballot.block.is_none() || context.percent(50)).then(|| context.random_digest());
+        let votes_for_block = signed.ballot.block.is_none() || context.percent(50);
+        let block = votes_for_block.then(|| context.random_digest());
         context.send(to, &Message::Ballots(vec![context.sign(Ballot { block, ..signed.ballot })]));
         context.percent(50)
     }

@@ -44,7 +44,8 @@ fn distort(context: &mut Context, block: &Block) -> Block {
 
 fn consensus_message(context: &mut Context) -> Option<Message> {
     let block = context.next_block(&Body::default(), None)?;
-    let (block, digest) = (distort(context, &block), context.random_digest());
+    let block = distort(context, &block);
+    let digest = context.random_digest();
     let ballot = Ballot::vote(height(context), small(context), Step::Prevote, Some(digest));
     let certificate = Certificate { ballot, signatures: vec![context.sign(ballot).signature] };
     Some(match context.below(10) {
@@ -53,7 +54,9 @@ fn consensus_message(context: &mut Context) -> Option<Message> {
         2 => Message::Polka(certificate),
         3 => Message::Frames { head: ballot.height, frames: vec![context.sign_frame(u64::MAX, &[Bytes::new()])] },
         4 => {
-            let (head, base, epoch) = (height(context), height(context), epoch(context));
+            let head = height(context);
+            let base = height(context);
+            let epoch = epoch(context);
             Message::Status(lockstep_bft::Status { head, base, epoch, declines: false, wants_block: false })
         }
         5 => Message::Fetch(ballot.height),
@@ -64,7 +67,9 @@ fn consensus_message(context: &mut Context) -> Option<Message> {
             Message::Evidence(Box::new(evidence.ok()?))
         }
         _ => {
-            let (epoch, height, reply_count) = (epoch(context), ballot.height, small(context));
+            let epoch = epoch(context);
+            let height = ballot.height;
+            let reply_count = small(context);
             let statement = Statement { epoch, height, block: digest, execution: digest, replies: digest, reply_count };
             Message::Statement(Box::new(statement.sign(context.service, &*context.signer)))
         }
@@ -72,8 +77,8 @@ fn consensus_message(context: &mut Context) -> Option<Message> {
 }
 
 fn other_message(context: &mut Context) -> PeerMessage {
-    let (digest, count) =
-        (context.pick(&[Digest::ZERO, Digest::from_bytes([0xff; 32])]), context.pick(&[0, 1, 3, 1025]));
+    let digest = context.pick(&[Digest::ZERO, Digest::from_bytes([0xff; 32])]);
+    let count = context.pick(&[0, 1, 3, 1025]);
     let bytes = context.percent(80).then(|| Bytes::from(vec![0xff; count]));
     match context.below(9) {
         0 | 1 => {
@@ -130,7 +135,9 @@ fn damage(context: &mut Context, message: &Message) -> PeerMessage {
 
 impl Behaviour for ExtremeNumbers {
     fn on_send(&mut self, context: &mut Context, to: Slot, message: &Message) -> bool {
-        if let Some(proposal) = context.own_proposal(message).filter(|_| context.percent(30)) {
+        if let Some(proposal) = context.own_proposal(message)
+            && context.percent(30)
+        {
             let block = distort(context, &proposal.block);
             context.propose(to, proposal.signed.ballot.round, block);
         } else if context.percent(10) {
@@ -142,7 +149,8 @@ impl Behaviour for ExtremeNumbers {
 
     fn on_tick(&mut self, context: &mut Context) {
         for _ in 0..3 {
-            let (to, other) = (context.random_peer(), other_message(context));
+            let to = context.random_peer();
+            let other = other_message(context);
             context.send_other(to, other);
             if let Some(message) = consensus_message(context) {
                 context.send(to, &message);

@@ -28,14 +28,20 @@ impl Behaviour for FalseStatus {
 
     fn on_status(&self, status: &mut Status) {
         let ahead = status.head.plus(AHEAD);
-        (status.head, status.committed, status.applied) = (ahead, ahead, ahead);
-        (status.role, status.leader) = (RoleName::Leader, Some(status.slot));
-        (status.not_ready, status.not_ready_code) = (None, None);
+        status.head = ahead;
+        status.committed = ahead;
+        status.applied = ahead;
+        status.role = RoleName::Leader;
+        status.leader = Some(status.slot);
+        status.not_ready = None;
+        status.not_ready_code = None;
         status.members.iter_mut().for_each(|member| member.connected = member.slot == status.slot);
         let membership = &mut status.membership;
         if let Ok(invented) = membership.newest.apply(&Change::AddStandby { replica: ReplicaId::from_bytes([7; 16]) }) {
             status.epoch = invented.epoch();
-            (membership.committed, membership.newest, membership.height) = (invented.clone(), invented, ahead);
+            membership.committed = invented.clone();
+            membership.newest = invented;
+            membership.height = ahead;
         }
     }
 }

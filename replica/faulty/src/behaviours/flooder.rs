@@ -18,11 +18,13 @@ impl Flooder {
     fn next_message(&mut self, context: &mut Context) -> Option<Message> {
         self.sent = self.sent.wrapping_add(1);
         let height = context.height.plus(context.pick(&[0, 0, 1, 2, 16, 17, 1 << 40]));
-        let (round, digest) = (context.pick(&[1, 2, self.sent, self.sent]), context.random_digest());
+        let round = context.pick(&[1, 2, self.sent, self.sent]);
+        let digest = context.random_digest();
         Some(match context.below(8) {
             0 => Message::Fetch(Height::ZERO),
             1 | 2 => {
-                let (epoch, height) = (context.configuration.epoch(), context.height.plus(self.sent.into()));
+                let epoch = context.configuration.epoch();
+                let height = context.height.plus(self.sent.into());
                 let statement =
                     Statement { epoch, height, block: digest, execution: digest, replies: digest, reply_count: 0 };
                 Message::Statement(Box::new(statement.sign(context.service, &*context.signer)))
@@ -38,7 +40,8 @@ impl Flooder {
 
 impl Behaviour for Flooder {
     fn on_tick(&mut self, context: &mut Context) {
-        let (to, burst) = (context.random_peer(), if context.percent(1) { LARGE_BURST } else { 4 });
+        let to = context.random_peer();
+        let burst = if context.percent(1) { LARGE_BURST } else { 4 };
         for _ in 0..burst {
             if let Some(message) = self.next_message(context) {
                 context.send(to, &message);

@@ -43,11 +43,12 @@ fn forge_block(context: &mut Context, block: &Block, mut body: Body) -> Option<B
             let change = Change::AddStandby { replica: ReplicaId::from_bytes([7; 16]) };
             let request = Request::ChangeMembers { change, epoch: header.epoch }.encode();
             let frames = context.percent(70).then(|| context.sign_frame(u64::MAX, &[request]));
-            (header.change, body) = (Some(change), Body { frames: frames.into_iter().collect(), snapshot: false });
+            header.change = Some(change);
+            body = Body { frames: frames.into_iter().collect(), snapshot: false };
         }
         _ => return None,
     }
-    let tick = Body::tick_of(block.body()).filter(|_| header.change.is_none());
+    let tick = if header.change.is_none() { Body::tick_of(block.body()) } else { None };
     Some(Block::new(header, body.to_bytes_with_tick(tick)))
 }
 

@@ -22,7 +22,11 @@ impl Behaviour for ForgetsLock {
     }
 
     fn on_send(&mut self, context: &mut Context, to: Slot, message: &Message) -> bool {
-        let Some(repeated) = context.own_proposal(message).filter(|it| it.polka.is_some()) else { return true };
+        let Some(repeated) = context.own_proposal(message) else { return true };
+        // Only a proposal with a polka repeats an earlier block.
+        if repeated.polka.is_none() {
+            return true;
+        }
         let Some(block) = context.next_block(&Body::default(), None) else { return true };
         context.propose(to, repeated.signed.ballot.round, block);
         false

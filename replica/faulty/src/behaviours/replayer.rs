@@ -51,7 +51,8 @@ impl Behaviour for Replayer {
         if !self.frames.is_empty() {
             self.extra = context.percent(30).then(|| context.pick(&self.frames));
             if context.percent(40) {
-                let (to, frames) = (context.random_peer(), vec![context.pick(&self.frames)]);
+                let to = context.random_peer();
+                let frames = vec![context.pick(&self.frames)];
                 context.send(to, &Message::Frames { head: Height::new(u64::MAX), frames });
             }
         }

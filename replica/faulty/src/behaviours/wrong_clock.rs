@@ -14,7 +14,8 @@ pub(super) struct WrongClock;
 impl Behaviour for WrongClock {
     fn on_send(&mut self, context: &mut Context, to: Slot, message: &Message) -> bool {
         let Some(proposal) = context.own_proposal(message) else { return true };
-        let (mut header, mut tick) = (*proposal.block.header(), Body::tick_of(proposal.block.body()));
+        let mut header = *proposal.block.header();
+        let mut tick = Body::tick_of(proposal.block.body());
         let ahead = AHEAD[header.height.get() as usize % AHEAD.len()];
         match (&mut tick, header.view.round % 3) {
             (Some(tick), 0) => *tick = 0,

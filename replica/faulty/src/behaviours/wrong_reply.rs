@@ -60,7 +60,8 @@ impl Behaviour for WrongReply {
 
     fn on_receipts(&mut self, context: &mut Context, answers: &mut Answers) {
         for (token, answer) in answers {
-            let (Some(frame), Ok(receipts)) = (self.frames.remove(token), &mut *answer) else { continue };
+            let Some(frame) = self.frames.remove(token) else { continue };
+            let Ok(receipts) = &mut *answer else { continue };
             let previous = std::mem::replace(&mut self.previous, receipts.clone());
             match context.below(6) {
                 0 => *answer = Err(context.pick(&[FrameRefusal::Unauthorized, FrameRefusal::Overloaded])),

@@ -28,9 +28,8 @@ impl WrongSnapshot {
 
 impl Behaviour for WrongSnapshot {
     fn on_receive_other(&mut self, context: &mut Context, from: Slot, message: &PeerMessage) -> bool {
-        let (PeerMessage::FetchChunk { digest }, Some((snapshot, bytes))) = (message, &self.forged) else {
-            return true;
-        };
+        let PeerMessage::FetchChunk { digest } = message else { return true };
+        let Some((snapshot, bytes)) = &self.forged else { return true };
         if *digest == snapshot.manifest {
             self.deceived = Some(from);
             context.send_other(from, PeerMessage::Chunk { digest: *digest, bytes: Some(bytes.clone()) });
@@ -54,7 +53,8 @@ impl Behaviour for WrongSnapshot {
                     && self.real.replace(digest) != Some(digest)
                 {
                     // The engine's reply to this request reveals the manifest.
-                    let (epoch, message) = (context.configuration.epoch(), PeerMessage::FetchChunk { digest });
+                    let epoch = context.configuration.epoch();
+                    let message = PeerMessage::FetchChunk { digest };
                     context.injected.push(Event::Peer { from: to, epoch, message });
                 }
                 kept.splice(..0, self.forged.iter().map(|(snapshot, _)| *snapshot));

@@ -116,7 +116,7 @@ impl World {
         let last = self.clients.last().expect("there is a client").key.public_key();
         let has_council = self.checkers.governance().council.is_some();
         match self.random.below(100) {
-            30..50 if has_council => self.subversion().into_iter().for_each(|it| self.send_encoded(it, true)),
+            30..50 if has_council => self.subversion().into_iter().for_each(|request| self.send_encoded(request, true)),
             50..65 if has_council => self.send_as_admin(&Request::ClientKeys),
             65..72 if has_council && self.admin.is_done() => {
                 let council = self.next_council();
@@ -129,7 +129,8 @@ impl World {
             25 if self.admin.is_done() => self.send_as_admin(&Request::Command(Command::Snapshot)),
             26 => {
                 // The same key may be the admin of another service.
-                let (other, request) = (ServiceId::from_bytes([7; 16]), Request::RevokeClientKey(last).encode());
+                let other = ServiceId::from_bytes([7; 16]);
+                let request = Request::RevokeClientKey(last).encode();
                 let frame = Frame::sign(other, &*self.admin.key, self.random.bytes(), u64::MAX, &[request]);
                 self.send_to_any(frame.expect("the request is small"));
             }
@@ -155,7 +156,7 @@ impl World {
             Goal::ShutDown(_) => {
                 let has_decided = |host: &&Host| {
                     !host.is_correct()
-                        || host.engine().is_some_and(|it| it.progress().head >= self.checkers.last_change())
+                        || host.engine().is_some_and(|engine| engine.progress().head >= self.checkers.last_change())
                 };
                 configuration.is_quorum(self.hosts.iter().filter(has_decided).map(|host| host.name.slot))
             }
@@ -174,9 +175,10 @@ impl World {
                 let slot = configuration.slot_of(key.public_key().replica_id())?;
                 let removal = replaced.map(|slot| Change::Remove { slot });
                 let has_council = self.checkers.governance().council.is_some();
-                removal
-                    .filter(|it| has_council && configuration.heir(it) == Some(slot))
-                    .unwrap_or(Change::Promote { slot })
+                match removal {
+                    Some(removal) if has_council && configuration.heir(&removal) == Some(slot) => removal,
+                    _ => Change::Promote { slot },
+                }
             }
             Goal::Remove(slot) => Change::Remove { slot: *slot },
             Goal::ShutDown(_) => return None,

@@ -50,10 +50,12 @@ impl World {
     }
 
     fn new_client(&mut self, key: Arc<dyn Signer>, generation: u64) -> SigningClient {
-        let (idle, attempt_timeout) = (self.plan.clients.idle, self.plan.clients.attempt_timeout);
+        let idle = self.plan.clients.idle;
+        let attempt_timeout = self.plan.clients.attempt_timeout;
         let options = Options { idle, attempt_timeout, ..Options::new(self.random.bytes()) };
         let secret = *lockstep_types::Digest::of(&self.random.bytes()).as_bytes();
-        let (verifier, options) = (Arc::clone(&self.scheme), SignedOptions::new(options, secret));
+        let verifier = Arc::clone(&self.scheme);
+        let options = SignedOptions::new(options, secret);
         let session = SignedSession::new(&self.genesis, Arc::clone(&key), verifier, options);
         SigningClient {
             key,
@@ -74,7 +76,10 @@ impl World {
     }
 
     fn targets(&self, client: usize) -> Input {
-        let hosts = self.clients[client].eclipse.as_ref().map_or_else(|| self.member_hosts(), |it| vec![it.host]);
+        let hosts = match &self.clients[client].eclipse {
+            Some(eclipse) => vec![eclipse.host],
+            None => self.member_hosts(),
+        };
         Input::Targets(hosts.into_iter().map(|host| Target(host as u32)).collect())
     }
 
@@ -95,7 +100,8 @@ impl World {
     /// Carries out a session's actions, and then sends the frames that it has ready.
     pub(super) fn carry_out(&mut self, client: usize, mut actions: Vec<SignedAction>) -> Result<(), Violation> {
         actions.extend(self.clients[client].session.flush(self.now));
-        let (generation, mut inputs) = (self.clients[client].generation, Vec::new());
+        let generation = self.clients[client].generation;
+        let mut inputs = Vec::new();
         for action in actions {
             match action {
                 SignedAction::Send { target, number, timeout, frame } => {
@@ -176,7 +182,8 @@ impl World {
         for _ in 0..self.random.between(1, self.plan.clients.burst).min(room) {
             let label = (client, self.clients[client].generation, self.clients[client].last_ticket);
             let kind = if self.random.percent(self.plan.byzantine.timers) {
-                let (key, value) = (Bytes::from_static(TIMER_KEY), format!("{label:?}").into());
+                let key = Bytes::from_static(TIMER_KEY);
+                let value = format!("{label:?}").into();
                 RequestKind::Write { body: KvRequest::Put { key, value }.encode() }
             } else {
                 let checkers = &self.checkers.clients;

@@ -54,7 +54,8 @@ impl World {
                 epoch: self.checkers.configuration().epoch(),
             },
         };
-        let (request, flaw) = (request.encode(), self.random.below(8));
+        let request = request.encode();
+        let flaw = self.random.below(8);
         let mut proposal = self.proposal(&request);
         let genuine = self.approvals(&proposal);
         match flaw {

@@ -76,7 +76,8 @@ impl World {
                 self.handle(victim, EngineEvent::HandOver(None))?;
             }
             Fault::Hang if self.random.percent(30) => {
-                let (share, duration) = (self.random.pick(&[30, 100]), self.random.around(self.plan.second));
+                let share = self.random.pick(&[30, 100]);
+                let duration = self.random.around(self.plan.second);
                 self.after(duration, Event::Fault(Fault::SpaceFreed));
                 self.measure_disks(share)?;
             }
@@ -87,7 +88,8 @@ impl World {
             }
             Fault::WallJump if self.checkers.has_ticks && self.random.percent(50) => {
                 self.counters.add(Kind::WallJump);
-                let (step, share) = (self.random.pick(&[-STEP_MS, STEP_MS]), self.random.pick(&[25, 50, 100]));
+                let step = self.random.pick(&[-STEP_MS, STEP_MS]);
+                let share = self.random.pick(&[25, 50, 100]);
                 for host in 0..self.hosts.len() {
                     if self.random.percent(share) {
                         self.hosts[host].jump_ms = step;
@@ -117,33 +119,39 @@ impl World {
     /// Tells this percentage of the replicas that their disks have only the reserve left, and the rest that they are
     /// empty.
     fn measure_disks(&mut self, percent_full: u64) -> Result<(), Violation> {
-        (0..self.hosts.len()).try_for_each(|host| {
-            let disk_free_bytes =
-                if self.random.percent(percent_full) { 2 * self.plan.segment_bytes } else { u64::MAX };
+        for host in 0..self.hosts.len() {
+            let is_full = self.random.percent(percent_full);
+            let disk_free_bytes = if is_full { 2 * self.plan.segment_bytes } else { u64::MAX };
             let resources = Resources { disk_free_bytes, active_segment: u64::MAX, ..Resources::default() };
-            self.handle(host, EngineEvent::Measured(resources))
-        })
+            self.handle(host, EngineEvent::Measured(resources))?;
+        }
+        Ok(())
     }
 
     /// Chooses a host, with the plan's preference for the leader.
     fn victim(&mut self) -> usize {
         let leads = |host: &Host| host.engine().is_some_and(|engine| engine.progress().role == RoleName::Leader);
-        let leader = self.hosts.iter().position(leads).filter(|_| self.random.percent(self.plan.target_leader));
-        leader.unwrap_or_else(|| self.random.below(self.hosts.len() as u64) as usize)
+        if let Some(leader) = self.hosts.iter().position(leads)
+            && self.random.percent(self.plan.target_leader)
+        {
+            return leader;
+        }
+        self.random.below(self.hosts.len() as u64) as usize
     }
 
     /// Separates the victim and some others from the rest, in both directions or in one.
     fn partition(&mut self, victim: usize) {
         self.counters.add(Kind::Partition);
-        let (share, (outbound, inbound)) = (
-            self.random.pick(&[0, 0, 30]),
-            self.random.pick(&[(true, true), (true, true), (true, false), (false, true)]),
-        );
+        let share = self.random.pick(&[0, 0, 30]);
+        let (outbound, inbound) = self.random.pick(&[(true, true), (true, true), (true, false), (false, true)]);
         let inside: Vec<bool> =
             (0..self.hosts.len()).map(|host| host == victim || self.random.percent(share)).collect();
         let links = (0..inside.len()).flat_map(|from| (0..inside.len()).map(move |to| (from, to)));
-        let is_cut =
-            |&(from, to): &(usize, usize)| inside[from] != inside[to] && if inside[from] { outbound } else { inbound };
+        let is_cut = |&(from, to): &(usize, usize)| match (inside[from], inside[to]) {
+            (true, false) => outbound,
+            (false, true) => inbound,
+            _ => false,
+        };
         self.network.cut = links.filter(is_cut).collect();
         self.network.cut_until = self.now + self.random.around(self.plan.cut_time);
     }
@@ -170,9 +178,15 @@ impl World {
     fn spend_budget(&mut self, host: usize) -> bool {
         let Host { name, is_gone, .. } = self.hosts[host];
         let has_room = self.counted.len() < FaultModel::Byzantine.tolerated(self.plan.replicas);
-        let is_allowed = self.hosts[host].is_correct() && !is_gone && (has_room || self.counted.contains(&name.slot));
-        self.counted.extend(is_allowed.then_some(name.slot));
-        is_allowed
+        if !self.hosts[host].is_correct() || is_gone {
+            return false;
+        }
+        // A further fault of a member that is already counted costs nothing.
+        if !has_room && !self.counted.contains(&name.slot) {
+            return false;
+        }
+        self.counted.insert(name.slot);
+        true
     }
 
     fn lose_disk(&mut self, host: usize) {
@@ -191,7 +205,8 @@ impl World {
             this.copy = this.is_correct().then(|| this.disk.synced_copy());
             return;
         };
-        if let Some(copy) = self.hosts[host].copy.take().filter(|_| self.spend_budget(host)) {
+        let copy = self.hosts[host].copy.take().expect("the host has a copy");
+        if self.spend_budget(host) {
             self.counters.add(Kind::Restored);
             self.crash(host, true);
             self.trace.line(self.now, format_args!("{} is restored from a copy", self.hosts[host].name));
@@ -205,7 +220,7 @@ impl World {
         let this = &mut self.hosts[host];
         // If a power cut loses the sync marker of a batch, damage to the batch looks like a torn write, which is
         // outside the fault model.
-        if let Some(process) = this.running.as_mut().filter(|_| power) {
+        if power && let Some(process) = &mut this.running {
             process.writer.flush_marker().expect("the disks of these runs do not fail");
         }
         this.disk.complete();
@@ -221,13 +236,16 @@ impl World {
         }
         let power = self.random.percent(50);
         self.stop_at_rest(host, power);
-        let (this, random) = (&mut self.hosts[host], &mut self.random);
+        let this = &mut self.hosts[host];
+        let random = &mut self.random;
         let Some((any_segment, _)) = written_segment(&this.disk, 1, random) else { return };
         let (segment, begin, end) =
             sometimes_last_batch(&this.disk, random).unwrap_or((any_segment, 0, self.plan.segment_bytes));
-        let at = match random.percent(25) {
-            true => this.disk.truncate_file(&segment, random),
-            false => this.disk.corrupt_sector(&segment, begin, end, random),
+        let truncates = random.percent(25);
+        let at = if truncates {
+            this.disk.truncate_file(&segment, random)
+        } else {
+            this.disk.corrupt_sector(&segment, begin, end, random)
         };
         if let Some(at) = at {
             remove_index(&this.disk, &segment);

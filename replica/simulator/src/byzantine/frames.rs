@@ -43,7 +43,8 @@ impl World {
             self.counters.add(Kind::ForeignFrame);
             return Ok(());
         };
-        let (name, deadline) = (self.hosts[host].name, self.hosts[host].local(self.now).plus(timeout));
+        let name = self.hosts[host].name;
+        let deadline = self.hosts[host].local(self.now).plus(timeout);
         let Some(process) = &mut self.hosts[host].running else {
             self.disconnect_client(origin, host);
             return Ok(());
@@ -97,7 +98,8 @@ impl World {
             None => history.map(|history| history.changes_from(epoch).iter().map(Encoding::encode).collect()),
         };
         self.count_if(changes.as_ref().is_some_and(|changes| !changes.is_empty()), Kind::EpochsFetched);
-        let (generation, responses) = (self.clients[client].generation, Some(vec![Response::Epochs(number, changes)]));
+        let generation = self.clients[client].generation;
+        let responses = Some(vec![Response::Epochs(number, changes)]);
         self.over_client_link(Event::ToClient { client, generation, host, responses });
     }
 

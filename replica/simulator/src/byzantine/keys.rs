@@ -33,7 +33,7 @@ impl Verifier for Scheme {
     fn are_valid(&self, checks: &[Check]) -> bool {
         match self {
             Scheme::KeyedHash => {
-                checks.iter().all(|it| HashSigner(it.signature.signer).sign(&it.digest) == it.signature)
+                checks.iter().all(|check| HashSigner(check.signature.signer).sign(&check.digest) == check.signature)
             }
             Scheme::Ed25519(verifier) => verifier.are_valid(checks),
         }

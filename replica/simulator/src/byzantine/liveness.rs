@@ -47,9 +47,13 @@ impl World {
         self.damage_quorum();
         self.trace.line(self.now, format_args!("the faults end"));
         self.phase = Phase::Administering { until: self.now + PHASE_TIMEOUT + self.plan.phase_delay() };
-        (self.network.cut_until, self.plan.very_old) = (0, 0);
+        self.network.cut_until = 0;
+        self.plan.very_old = 0;
         for link in [&mut self.plan.peer_links, &mut self.plan.client_links] {
-            (link.loss, link.duplicate, link.reorder, link.late) = (0, 0, 0, 0);
+            link.loss = 0;
+            link.duplicate = 0;
+            link.reorder = 0;
+            link.late = 0;
         }
         for host in 0..self.hosts.len() {
             self.hosts[host].jump_ms = 0;
@@ -60,9 +64,11 @@ impl World {
 
     pub(super) fn check_progress(&mut self) -> Result<(), Violation> {
         self.after(INTERVAL, Event::CheckProgress);
-        let (now, newest) = (self.now, self.checkers.height());
+        let now = self.now;
+        let newest = self.checkers.height();
+        let clock = self.timers.clock();
         // The bound allows for fast monotonic clocks, for a new leader in every block, and for the blocks before ticks.
-        let (clock, latest) = (self.timers.clock(), 2 * now + (60 + 2 * newest.get()) * SECOND);
+        let latest = 2 * now + (60 + 2 * newest.get()) * SECOND;
         require!(clock <= latest, "the service clock follows real time", "it shows {clock} µs at height {newest}");
         match self.phase {
             Phase::Administering { .. } if self.admin.is_done() => {

@@ -35,8 +35,15 @@ pub(super) struct Network {
 
 impl Network {
     pub fn new(salt: u64) -> Self {
-        let (cut, arrivals, rounds, connected) = Default::default();
-        Network { cut, cut_until: 0, arrivals, rounds, connected, salt, last: None }
+        Network {
+            cut: BTreeSet::new(),
+            cut_until: 0,
+            arrivals: BTreeMap::new(),
+            rounds: BTreeMap::new(),
+            connected: BTreeMap::new(),
+            salt,
+            last: None,
+        }
     }
 
     /// Returns a number below 100 that depends only on the run and on `parts`.
@@ -59,7 +66,10 @@ fn ballot_of(packet: &Packet) -> Option<Ballot> {
 /// Returns all ballots in a message.
 fn ballots_in(message: &Message) -> Vec<SignedBallot> {
     match message {
-        Message::Proposal(it) => it.polka.iter().flat_map(Certificate::votes).chain([it.signed]).collect(),
+        Message::Proposal(proposal) => {
+            let polka_votes = proposal.polka.iter().flat_map(Certificate::votes);
+            polka_votes.chain([proposal.signed]).collect()
+        }
         Message::Ballots(ballots) => ballots.clone(),
         Message::Polka(polka) => polka.votes().collect(),
         Message::Blocks(blocks) => blocks.iter().flat_map(|block| block.certificate.votes()).collect(),
@@ -103,10 +113,12 @@ impl World {
             Err(refusal) => return Ok(Packet::Refused(refusal)),
         };
         match &*message {
-            Message::Proposal(it) => self.checkers.on_block_sent(it.block.hash(), it.block.header()),
+            Message::Proposal(proposal) => self.checkers.on_block_sent(proposal.block.hash(), proposal.block.header()),
             Message::Blocks(blocks) => {
                 self.count_if(!blocks.is_empty(), Kind::Fetched);
-                blocks.iter().for_each(|it| self.checkers.on_block_sent(it.block.hash(), it.block.header()));
+                for certified in blocks {
+                    self.checkers.on_block_sent(certified.block.hash(), certified.block.header());
+                }
             }
             Message::Evidence(evidence) if self.hosts[from].is_correct() => {
                 let accused =
@@ -117,7 +129,8 @@ impl World {
             }
             _ => {}
         }
-        let (slot, key) = (self.hosts[from].name.slot, self.hosts[from].signer.public_key());
+        let slot = self.hosts[from].name.slot;
+        let key = self.hosts[from].signer.public_key();
         for signed in ballots_in(&message).into_iter().filter(|signed| signed.signature.signer == key) {
             if self.checkers.on_ballot(slot, signed.ballot, &mut self.counters)? {
                 self.crash_after_ballot(from);
@@ -139,7 +152,10 @@ impl World {
             matches!(misconduct, Some(Misconduct::Twins))
                 && (self.network.roll(&[period[0], period[1], other as u64]) < 50) != name.is_twin
         };
-        is_cut || is_hidden(from, to) || is_hidden(to, from) || ballot.is_some_and(|it| self.is_split(from, to, it))
+        if is_cut || is_hidden(from, to) || is_hidden(to, from) {
+            return true;
+        }
+        ballot.is_some_and(|ballot| self.is_split(from, to, ballot))
     }
 
     /// Returns true if the partition of a ballot's round separates two hosts. Each step has its own sides.
@@ -164,7 +180,8 @@ impl World {
     }
 
     fn transmit(&mut self, from: usize, to: usize, lane: Lane, transmission: Micros, packet: &Rc<Packet>) {
-        let (link, deliver) = (self.plan.peer_links.clone(), || Event::Deliver { from, to, packet: Rc::clone(packet) });
+        let link = self.plan.peer_links.clone();
+        let deliver = || Event::Deliver { from, to, packet: Rc::clone(packet) };
         if self.random.per_mille(self.plan.very_old) {
             self.counters.add(Kind::VeryOld);
             let delay = self.random.between(self.plan.second, 10 * self.plan.second);
@@ -189,7 +206,8 @@ impl World {
     }
 
     pub(super) fn deliver(&mut self, from: usize, to: usize, packet: Rc<Packet>) -> Result<(), Violation> {
-        let (sender, receiver) = (self.hosts[from].name, self.hosts[to].name);
+        let sender = self.hosts[from].name;
+        let receiver = self.hosts[to].name;
         if self.hosts[to].running.is_none() {
             return Ok(());
         }
@@ -212,7 +230,8 @@ impl World {
 
     /// Tells a process the feature level of a sender, once for each of the sender's processes.
     fn announce_level(&mut self, from: usize, to: usize) {
-        let (processes, now) = ((self.hosts[from].process, self.hosts[to].process), self.hosts[to].local(self.now));
+        let processes = (self.hosts[from].process, self.hosts[to].process);
+        let now = self.hosts[to].local(self.now);
         if self.network.connected.insert((from, to), processes) != Some(processes) {
             let connected = EngineEvent::PeerConnected(self.hosts[from].name.slot, FeatureLevel::LATEST);
             self.process(to).engine.handle(now, connected);
@@ -230,7 +249,8 @@ impl World {
         if !self.hosts[from].is_correct() || ours.newest().member(self.hosts[from].name.slot).is_some() {
             return;
         }
-        let (changes, now) = (theirs.changes_from(ours.newest().epoch()).to_vec(), self.hosts[to].local(self.now));
+        let changes = theirs.changes_from(ours.newest().epoch()).to_vec();
+        let now = self.hosts[to].local(self.now);
         for change in changes {
             let change = verify(self.genesis.service, &*self.scheme, change).expect("a correct replica has the change");
             self.process(to).engine.learn_epoch(now, &change).expect("the change continues the history");

@@ -24,9 +24,13 @@ pub(super) struct Eclipse {
 impl World {
     /// Restarts a client behind a faulty host, if the adversary has f+1 keys of the first epoch.
     pub(super) fn start_eclipse(&mut self) -> Result<(), Violation> {
-        let (keys, client) = (self.old_keys(), self.clients.len() - 1);
+        let keys = self.old_keys();
+        let client = self.clients.len() - 1;
         let can_forge = keys.len() > self.genesis.configuration().liars_max();
-        let Some(host) = self.hosts.iter().position(|host| can_forge && !host.is_correct()) else { return Ok(()) };
+        if !can_forge {
+            return Ok(());
+        }
+        let Some(host) = self.hosts.iter().position(|host| !host.is_correct()) else { return Ok(()) };
         self.trace.line(self.now, format_args!("c{client} restarts and reaches only {}", self.hosts[host].name));
         self.replace_client(client)?;
         self.clients[client].eclipse = Some(Eclipse { host, keys, until: self.now + DURATION });
@@ -36,12 +40,17 @@ impl World {
     }
 
     pub(super) fn end_eclipse(&mut self) -> Result<(), Violation> {
-        let ended = self.clients.last_mut().and_then(|client| client.eclipse.take_if(|it| self.now >= it.until));
-        ended.map_or(Ok(()), |_| self.update_targets())
+        let Some(client) = self.clients.last_mut() else { return Ok(()) };
+        let ended = client.eclipse.take_if(|eclipse| self.now >= eclipse.until);
+        if ended.is_some() {
+            self.update_targets()?;
+        }
+        Ok(())
     }
 
     fn old_keys(&self) -> Vec<Arc<dyn Signer>> {
-        let (first, current) = (self.genesis.configuration(), self.checkers.configuration());
+        let first = self.genesis.configuration();
+        let current = self.checkers.configuration();
         let founders = self.hosts.iter().filter(|host| !host.name.is_twin && first.voter(host.name.slot).is_some());
         let (removed, mut voters): (Vec<_>, Vec<_>) = founders.partition(|host| current.is_removed(host.name.slot));
         voters.sort_by_key(|host| host.is_correct());
@@ -58,8 +67,12 @@ impl World {
         let Eclipse { host, keys, .. } = self.clients[client].eclipse.as_mut()?;
         let outcomes = vec![Outcome::Replied { reply: "false".into() }; frame.requests().len()];
         let replies = Replies::new(std::slice::from_ref(frame), &outcomes);
-        let (service, zero) = (self.genesis.service, Digest::ZERO);
-        let (epoch, view, height, log_time) = (Epoch::FIRST, View::ZERO, Height::new(1), LogTime::default());
+        let service = self.genesis.service;
+        let zero = Digest::ZERO;
+        let epoch = Epoch::FIRST;
+        let view = View::ZERO;
+        let height = Height::new(1);
+        let log_time = LogTime::default();
         let header = BlockHeader { service, epoch, view, height, parent: zero, body: zero, log_time, change: None };
         let statement = replies.statement(&Block::new(header, Default::default()), zero);
         keys.rotate_left(1);
@@ -77,7 +90,8 @@ impl Plan {
     /// Converts a plan of [`Scenario::Collusion`] for [`Scenario::OldKeys`]. It has one silent voter.
     pub(crate) fn into_old_keys(mut self) -> Self {
         self.byzantine.faulty = [(Slot::new(2), Misconduct::Behaviours("silent".to_owned()))].into();
-        (self.scenario, self.faults.reconfigure) = (Scenario::OldKeys, Some(60 * SECOND));
+        self.scenario = Scenario::OldKeys;
+        self.faults.reconfigure = Some(60 * SECOND);
         self
     }
 }

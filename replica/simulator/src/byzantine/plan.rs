@@ -93,7 +93,9 @@ impl Plan {
             checks_idle: random.percent(20),
         };
         if self.byzantine.straggler.is_some() {
-            (self.snapshot_bytes, self.snapshots.retain_bytes, self.clients.padding) = (4096, 0, [1_000; 4]);
+            self.snapshot_bytes = 4096;
+            self.snapshots.retain_bytes = 0;
+            self.clients.padding = [1_000; 4];
         }
         self.chaos = random.between(8, 20) * SECOND / 10;
         // Half of the runs have few outages, so that the faulty replicas see many blocks.
@@ -102,7 +104,8 @@ impl Plan {
             [partition, crash, blackout, hang].into_iter().flatten().for_each(|mean| *mean *= 4);
             self.peer_links.loss = self.peer_links.loss.min(5);
         }
-        (self.sessions_max, self.reply_bytes_max) = (random.pick(&[6, 4096, 4096]), 64 << 20);
+        self.sessions_max = random.pick(&[6, 4096, 4096]);
+        self.reply_bytes_max = 64 << 20;
         self.snapshots.serve_bytes_per_second = Some(1 << 30);
         self.clients.think /= 2;
         self.clients.count = random.between(1, 3) as usize;
@@ -123,7 +126,9 @@ impl Plan {
         let faulty = colluders.map(|slot| (Slot::new(slot), misconduct.clone())).collect();
         self.byzantine = ByzantinePlan { faulty, ..ByzantinePlan::default() };
         self.peer_links = Link { latency: (100, 500), loss: 0, duplicate: 0, reorder: 0, late: 0 };
-        (self.scenario, self.faults, self.very_old) = (Scenario::Collusion, Faults::default(), 0);
+        self.scenario = Scenario::Collusion;
+        self.faults = Faults::default();
+        self.very_old = 0;
         self.quorum_damage = false;
         self
     }

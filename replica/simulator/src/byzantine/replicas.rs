@@ -14,7 +14,8 @@ use crate::disk::SimDisk;
 impl World {
     /// Starts a host's process if it is down and allowed to run.
     pub(super) fn start(&mut self, host: usize) -> Result<(), Violation> {
-        let (name, is_damaged) = (self.hosts[host].name, self.hosts[host].is_damaged);
+        let name = self.hosts[host].name;
+        let is_damaged = self.hosts[host].is_damaged;
         if self.hosts[host].running.is_some() || self.hosts[host].is_gone {
             return Ok(());
         }
@@ -45,7 +46,8 @@ impl World {
     }
 
     fn start_engine(&mut self, host: usize) -> Result<Engine<SimDisk>, StartError> {
-        let (host, plan) = (&self.hosts[host], &self.plan);
+        let host = &self.hosts[host];
+        let plan = &self.plan;
         // A replica on a restored volume repeats a boot count, so only this value tells its starts apart.
         let unique = u128::from(self.now).to_be_bytes();
         let identity = Identity::start(&*host.disk, unique)?;
@@ -74,7 +76,9 @@ impl World {
         let Host { misconduct: Some(Misconduct::Behaviours(names)), name, signer, .. } = &self.hosts[host] else {
             return None;
         };
-        let (genesis, signer, timeout) = (self.genesis.clone(), Arc::clone(signer), self.plan.consensus.election);
+        let genesis = self.genesis.clone();
+        let signer = Arc::clone(signer);
+        let timeout = self.plan.consensus.election;
         let setup = Setup { genesis, me: name.slot, signer, timeout, seed: self.random.number() };
         let mut faulty = Faulty::new(names, setup).expect("the plan has known behaviours");
         self.admin.removed_keys.iter().for_each(|key| faulty.add_removed_key(Arc::clone(key)));
@@ -138,7 +142,8 @@ impl World {
     /// Polls an engine, checks its output, and carries that out as the real host would.
     fn poll(&mut self, host: usize) -> Result<(), Violation> {
         let this = &mut self.hosts[host];
-        let (now, wall) = (this.local(self.now), this.wall_ms(self.now));
+        let now = this.local(self.now);
+        let wall = this.wall_ms(self.now);
         self.checkers.on_clock(self.now, wall, self.plan.drift);
         let Some(process) = &mut this.running else { return Ok(()) };
         let polled = match &mut process.faulty {

@@ -98,7 +98,10 @@ impl SimDisk {
         file.read(0, &mut bytes);
         let sectors = (0..).step_by(SECTOR as usize).zip(bytes.chunks(SECTOR as usize));
         let written: Vec<(u64, &[u8])> = sectors.filter(|(_, sector)| sector.iter().any(|byte| *byte != 0)).collect();
-        let (start, sector) = (!written.is_empty()).then(|| random.pick(&written))?;
+        if written.is_empty() {
+            return None;
+        }
+        let (start, sector) = random.pick(&written);
         Some(start + random.below(sector.len() as u64))
     }
 
@@ -163,7 +166,10 @@ impl SimDisk {
     pub fn corrupt_file(&self, name: &str, random: &mut Random) -> bool {
         let mut layers = self.layers();
         let in_progress = layers.journal.iter().any(|entry| entry.op.names().any(|of| &**of == name));
-        let Some(file) = Arc::make_mut(&mut layers.synced).get_mut(name).filter(|_| !in_progress) else { return false };
+        let Some(file) = Arc::make_mut(&mut layers.synced).get_mut(name) else { return false };
+        if in_progress {
+            return false;
+        }
         let at = random.below(file.len() as u64) as usize;
         if random.percent(25) {
             file.make_unreadable(at);

@@ -20,7 +20,9 @@ pub struct Lost {
 impl Layers {
     /// Clears the error state of a process that has ended.
     fn clear_failures(&mut self) {
-        (self.failed, self.write_failed, self.was_full) = (false, false, false);
+        self.failed = false;
+        self.write_failed = false;
+        self.was_full = false;
         self.misread = Misread::None;
     }
 
@@ -75,7 +77,8 @@ impl SimDisk {
         }
         layers.persist(kept);
         // The remaining unsynced writes reach the device, either completely or as a random subset of their sectors.
-        let (scatters, mut gap) = (random.percent(50), false);
+        let scatters = random.percent(50);
+        let mut gap = false;
         for entry in std::mem::take(&mut layers.journal) {
             match entry.op {
                 Op::Write { name, offset, data } if scatters => {
@@ -119,7 +122,8 @@ mod tests {
 
     #[test]
     fn power_cut_leaves_a_renamed_file_with_one_name() {
-        let (mut old, mut new) = (0, 0);
+        let mut old = 0;
+        let mut new = 0;
         for seed in 0..50 {
             let disk = disk(1024);
             disk.write_at("a", &[(0, &[&[2; 512]])]).unwrap();
@@ -139,7 +143,10 @@ mod tests {
 
     #[test]
     fn power_cut_keeps_arbitrary_unsynced_sectors() {
-        let (mut whole, mut none, mut torn, mut scattered) = (0, 0, 0, 0);
+        let mut whole = 0;
+        let mut none = 0;
+        let mut torn = 0;
+        let mut scattered = 0;
         for seed in 0..100 {
             let disk = disk(1024);
             disk.write_at("a", &[(0, &[&[2; 1024]]), (2048, &[&[3; 1024]])]).unwrap();

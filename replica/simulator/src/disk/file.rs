@@ -95,7 +95,8 @@ impl File {
         let pages = Arc::make_mut(&mut self.pages);
         for (page, start, bytes) in pieces::<PAGE>(offset, data.len) {
             self.unreadable.remove(&page);
-            let (old, new) = (pages[page].take().unwrap_or_default(), data.slice(bytes));
+            let old = pages[page].take().unwrap_or_default();
+            let new = data.slice(bytes);
             pages[page] = Some(if start == 0 && new.len >= old.len() {
                 new.head
             } else {
@@ -123,7 +124,8 @@ pub(super) fn pieces<const SIZE: usize>(
 ) -> impl Iterator<Item = (usize, usize, Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
-        let (page, start) = ((offset + done) / SIZE, (offset + done) % SIZE);
+        let page = (offset + done) / SIZE;
+        let start = (offset + done) % SIZE;
         let bytes = done..len.min(done + SIZE - start);
         done = bytes.end;
         (!bytes.is_empty()).then_some((page, start, bytes))

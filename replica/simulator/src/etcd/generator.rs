@@ -63,7 +63,8 @@ impl EtcdGenerator<'_> {
     pub fn watch(mut self, watch_id: i64) -> pb::WatchCreateRequest {
         let (key, end) = self.range();
         let filters = self.random.pick::<&[_]>(&[&[], &[], &[], &[FilterType::Noput], &[FilterType::Nodelete]]);
-        let (past, future) = (self.number(self.model.revision() as u64), self.model.revision() + self.number(4));
+        let past = self.number(self.model.revision() as u64);
+        let future = self.model.revision() + self.number(4);
         pb::WatchCreateRequest {
             watch_id,
             key: key.into(),
@@ -105,13 +106,15 @@ impl EtcdGenerator<'_> {
     }
 
     fn bulk(&mut self) -> Operation {
-        let (count, lease) = (self.random.between(80, TXN_OPERATIONS_MAX as u64), self.lease());
+        let count = self.random.between(80, TXN_OPERATIONS_MAX as u64);
+        let lease = self.lease();
         let puts = (0..count).map(|number| put(format!("c/{number}").into(), Bytes::new(), lease));
         if self.random.percent(30) { delete(("c/", "c0")) } else { transaction(None, puts, []) }
     }
 
     fn transaction(&mut self, value: Bytes) -> Operation {
-        let (first, other) = (self.random.pick(&KEYS[..4]), self.random.pick(&KEYS[4..]));
+        let first = self.random.pick(&KEYS[..4]);
+        let other = self.random.pick(&KEYS[4..]);
         let revision = self.model.mod_revision(first.as_bytes()) - i64::from(self.random.percent(20));
         let compare = pb::Compare {
             key: first.into(),

@@ -68,14 +68,19 @@ impl Plan {
         self.micros_per_kib = self.micros_per_kib.min(100);
         if bulk > 0 {
             // A page of the hub ends within a revision only after a thousand events, which are slow to execute.
-            (self.chaos, self.load_after_faults, self.snapshot_bytes) = (3 * SECOND, false, 8 * self.snapshot_bytes);
-            (self.clients.think, self.clients.burst, self.clients.in_flight) = (SECOND / 20, 3, 8);
+            self.chaos = 3 * SECOND;
+            self.load_after_faults = false;
+            self.snapshot_bytes *= 8;
+            self.clients.think = SECOND / 20;
+            self.clients.burst = 3;
+            self.clients.in_flight = 8;
             self.clients.count = 2;
         }
         let restarts = random.pick(&[0, 0, 0, 30]);
         if restarts > 0 && bulk == 0 {
             // The shortest lease reaches its limit only through restarts that follow its renewal by 10 s.
-            (self.chaos, self.clients.think) = (2 * self.chaos, SECOND / 2);
+            self.chaos *= 2;
+            self.clients.think = SECOND / 2;
         }
         self.etcd = Some(EtcdPlan {
             watchers: random.between(1, 3) as usize,

@@ -142,7 +142,8 @@ impl Effects {
 
     /// Returns the effects of the backfill as call number `sequence`, for a key or for its end.
     pub fn of_backfill(key: Option<&[u8]>, sequence: u64) -> Self {
-        let (label, fails) = (key.map_or(0, fingerprint), sequence.is_multiple_of(23));
+        let label = key.map_or(0, fingerprint);
+        let fails = sequence.is_multiple_of(23);
         Effects { label, steps: BACKFILL_STEPS, events: 1, fails, ..Effects::default() }
     }
 }

@@ -66,7 +66,10 @@ impl TestMachine {
 
 impl StateMachine for TestMachine {
     fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
-        let program = code.map_or(Ok(Program::BUILT_IN), |code| self.compile(code))?;
+        let program = match code {
+            Some(code) => self.compile(code)?,
+            None => Program::BUILT_IN,
+        };
         Ok(Box::new(TestInstance {
             program,
             is_application: self.plan.is_application(program),
@@ -129,12 +132,13 @@ impl TestInstance {
             Some((name, None)) => transaction.cancel_timer(vec![name.0])?,
             None => {}
         }
-        match effects.errand.filter(|_| self.is_application) {
+        let errand = if self.is_application { effects.errand } else { None };
+        match errand {
             Some(Errand::Send(destination, order_key, stop)) => {
                 let id = transaction.send(message(destination, order_key, read_ledger(transaction.store())))?;
                 let is_recorded = context.level >= FeatureLevel::ATTEMPTS;
                 notes.push(Note::Sent { id, destination, order_key, is_recorded });
-                if let Some((id, delay_ms)) = stop.of(id).filter(|_| is_recorded) {
+                if is_recorded && let Some((id, delay_ms)) = stop.of(id) {
                     match delay_ms {
                         Some(delay_ms) => transaction.set_deadline(id, delay_ms)?,
                         None => transaction.cancel_message(id)?,
@@ -178,7 +182,8 @@ impl Instance for TestInstance {
             return self.key_value.query(context, request, store);
         };
         self.steps += steps;
-        let (height, version) = (context.height, context.version);
+        let height = context.height;
+        let version = context.version;
         Ok(Reading { height, ledger: read_ledger(store) ^ self.caller_mark(), tag: self.program.tag, version }.encode())
     }
 

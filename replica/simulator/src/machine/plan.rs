@@ -134,7 +134,8 @@ impl Plan {
         let spacing = random.pick(&[1, 3, 7]);
         self.faults.outages().into_iter().flatten().for_each(|mean| *mean *= spacing);
         // The outbox makes snapshots larger.
-        (self.snapshots.serve_bytes_per_second, self.micros_per_kib) = (None, self.micros_per_kib.min(100));
+        self.snapshots.serve_bytes_per_second = None;
+        self.micros_per_kib = self.micros_per_kib.min(100);
         // The service is new, or is upgraded from level 4 or 5 during the run, or stays at level 5.
         let (old_releases, old_level, upgrades) = random.pick(&[
             (0, FeatureLevel::LATEST, true),
@@ -185,9 +186,15 @@ impl Plan {
         if self.is_calm() {
             self.faults = Faults::default();
             self.peer_links = Link { latency: (100, 500), loss: 0, duplicate: 0, reorder: 0, late: 0 };
-            (self.micros_per_kib, self.very_old, self.disk, self.drift) = (0, 0, (100, 300), 0);
-            (self.crash_new_leader, self.crash_after_install, self.crash_while_sending) = (0, 0, 0);
-            (self.break_transfer, self.faulty_minority) = (0, false);
+            self.micros_per_kib = 0;
+            self.very_old = 0;
+            self.disk = (100, 300);
+            self.drift = 0;
+            self.crash_new_leader = 0;
+            self.crash_after_install = 0;
+            self.crash_while_sending = 0;
+            self.break_transfer = 0;
+            self.faulty_minority = false;
             self.quorum_damage = false;
         }
         self

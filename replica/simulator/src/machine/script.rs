@@ -130,8 +130,10 @@ impl Script {
     /// Returns `None` for any other request.
     pub fn decode(request: &[u8]) -> Option<Script> {
         let mut reader = Reader::new(request.strip_prefix(&[SCRIPT])?);
-        let (label, steps) = (reader.u64("label").ok()?, reader.u64("steps").ok()?);
-        let (events, flags) = (reader.u8("events").ok()?, reader.u8("errand and failure").ok()?);
+        let label = reader.u64("label").ok()?;
+        let steps = reader.u64("steps").ok()?;
+        let events = reader.u8("events").ok()?;
+        let flags = reader.u8("errand and failure").ok()?;
         Some(Script(Effects {
             label,
             steps,

@@ -67,11 +67,17 @@ impl Checker {
     /// Notes an answer. `refusal` describes it unless it is a success.
     pub fn on_answer(&mut self, now: Micros, token: Token, refusal: Option<String>) -> Result<(), Violation> {
         self.check_latency(now)?;
-        if let Some((last_success, _)) = self.silence.as_mut().filter(|_| refusal.is_none()) {
+        if refusal.is_none()
+            && let Some((last_success, _)) = &mut self.silence
+        {
             *last_success = now;
         }
-        let request = self.expected.remove(&token).filter(|request| !request.is_excused);
-        let Some(Expectation { replica, sent, property, .. }) = request else { return Ok(()) };
+        let Some(Expectation { replica, sent, is_excused, property, .. }) = self.expected.remove(&token) else {
+            return Ok(());
+        };
+        if is_excused {
+            return Ok(());
+        }
         require!(refusal.is_none(), property, "{replica} answers the request of {sent} with {refusal:?}");
         self.served += 1;
         Ok(())

@@ -208,7 +208,7 @@ impl World {
             Case::Degraded(fault, _) => {
                 // A replica with one broken link reaches a quorum as well as any other.
                 let can_lead = matches!(fault, Fault::OneWayLink(_));
-                self.checker.barred = degraded.filter(|_| !can_lead).map(slot);
+                self.checker.barred = if can_lead { None } else { degraded.map(slot) };
                 self.excuse(FAILOVER, 1);
             }
             _ => {
@@ -243,7 +243,10 @@ impl World {
         // The others may have to wait for a degraded replica once a second one is down.
         let is_complete = self.hosts.iter().all(|host| host.status(self.now).is_some());
         for (index, host) in self.hosts.iter().enumerate() {
-            let Some(status) = host.status(self.now).filter(|_| is_complete) else { continue };
+            let Some(status) = host.status(self.now) else { continue };
+            if !is_complete {
+                continue;
+            }
             let found = status.degradation.map(|degradation| degradation.bottleneck);
             let expected = match host.fault {
                 Some(Fault::SlowDisk(_) | Fault::HungDisk) => Some(Bottleneck::Disk),

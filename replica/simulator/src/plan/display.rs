@@ -77,6 +77,9 @@ impl fmt::Display for Plan {
         if let Some(etcd) = self.etcd {
             write!(f, "; {etcd}")?;
         }
-        self.machine.map_or(Ok(()), |machine| write!(f, "; {machine}"))
+        if let Some(machine) = self.machine {
+            write!(f, "; {machine}")?;
+        }
+        Ok(())
     }
 }

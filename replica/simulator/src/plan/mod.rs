@@ -278,8 +278,8 @@ impl Plan {
     fn into_life(mut self, random: &mut Random) -> Self {
         let faults = &mut self.faults;
         faults.outages().into_iter().flatten().for_each(|mean| *mean *= 3);
-        faults.disk_loss = Some(10 * SECOND).filter(|_| self.replicas > 1);
-        faults.restore = Some(4 * SECOND).filter(|_| self.replicas > 1);
+        faults.disk_loss = (self.replicas > 1).then_some(10 * SECOND);
+        faults.restore = (self.replicas > 1).then_some(4 * SECOND);
         faults.reconfigure = Some(15 * SECOND);
         self.chaos = random.between(60, 120) * SECOND;
         self.snapshot_bytes = random.pick(&[4096, 8192]);
@@ -293,7 +293,8 @@ impl Plan {
         // finish.
         self.snapshots.retain_bytes = self.snapshots.retain_bytes.max(8 << 20);
         // A long run must make progress, and a new member needs hundreds of chunks.
-        (self.quorum_damage, self.break_transfer) = (false, self.break_transfer.min(1));
+        self.quorum_damage = false;
+        self.break_transfer = self.break_transfer.min(1);
         self.scenario = Scenario::Life;
         self
     }
@@ -334,7 +335,8 @@ impl Plan {
         self.downtime = random.pick(&[50, 400]) * MILLISECOND;
         self.cut_time = random.pick(&[200, 600]) * MILLISECOND;
         self.snapshot_bytes = random.pick(&[4096, 4096, 4096, 1 << 40]);
-        (self.block_bytes, self.segment_bytes) = (16 << 10, random.pick(&[64, 64, 128]) << 10);
+        self.block_bytes = 16 << 10;
+        self.segment_bytes = random.pick(&[64, 64, 128]) << 10;
         let clients = &mut self.clients;
         clients.count = clients.count.min(2);
         clients.burst = clients.burst.min(3);
@@ -387,6 +389,7 @@ impl Plan {
         let mut forked = Random::new(random.clone().number());
         let mut sometimes =
             |percent: u64, means: &[Micros]| random.percent(percent).then(|| random.pick(means) * SECOND);
+        // A fault that needs a second replica is drawn first and dropped afterwards, so its draws happen in every plan.
         let faults = Faults {
             partition: sometimes(60, &[1, 3, 6]).filter(|_| replicas > 1),
             crash: sometimes(70, &[1, 3, 6]),

@@ -42,20 +42,35 @@ impl World {
 
     fn damage(&mut self, victim: usize) -> Result<(), Violation> {
         self.hosts[victim].disk_faulted = true;
-        let kind = self.random.below(100);
-        if kind < CHUNK_PERCENT / 2 && self.corrupt_pack(victim) {
+        // One draw selects the damage. If the disk has no file for it, the next kind takes over.
+        let draw = self.random.below(100);
+        if draw < CHUNK_PERCENT / 2 && self.corrupt_pack(victim) {
             return Ok(());
         }
-        if kind < CHUNK_PERCENT && self.corrupt_chunk(victim) {
-            return if self.random.percent(CHUNK_RESTART_PERCENT) { self.crash(victim, false) } else { Ok(()) };
+        if draw < CHUNK_PERCENT && self.corrupt_chunk(victim) {
+            if self.random.percent(CHUNK_RESTART_PERCENT) {
+                self.crash(victim, false)?;
+            }
+            return Ok(());
         }
         let disk = Arc::clone(&self.hosts[victim].disk);
         if !self.checkers.others_form_quorum(victim, &disk, &mut self.counters)? {
             return Ok(());
         }
-        if kind < BAD_SECTOR_PERCENT && (!self.sync_marker(victim)? || self.make_log_sector_unreadable(victim)) {
-            return Ok(());
+        if draw < BAD_SECTOR_PERCENT {
+            // Without its sync marker, damage to the last batch would look like a torn write.
+            if !self.sync_marker(victim)? {
+                return Ok(());
+            }
+            if self.make_log_sector_unreadable(victim) {
+                return Ok(());
+            }
         }
+        self.damage_segment(victim)
+    }
+
+    /// Stops the victim, and corrupts a sector of its log or truncates a segment.
+    fn damage_segment(&mut self, victim: usize) -> Result<(), Violation> {
         let power = self.random.percent(50);
         if !self.stop_at_rest(victim, power)? {
             return Ok(());
@@ -64,26 +79,25 @@ impl World {
         // quorum can decide which state is correct.
         let truncates = self.random.percent(TRUNCATE_PERCENT) && !self.checkers.is_tainted(victim);
         let host = &mut self.hosts[victim];
-        let Some((mut segment, _)) = written_segment(&host.disk, 1, &mut self.random) else { return Ok(()) };
-        let metadata = self.random.percent(METADATA_PERCENT);
-        let (mut begin, mut end) =
-            if metadata { (0, self.plan.segment_bytes) } else { (HEADER, self.plan.segment_bytes - TRAILER) };
-        if let Some(last) = sometimes_last_batch(&host.disk, &mut self.random) {
-            (segment, begin, end) = last;
-        }
-        let intact = host.disk.synced_copy();
-        let (at, kind) = match truncates {
-            true => (host.disk.truncate_file(&segment, &mut self.random), Kind::SegmentTruncated),
-            false => (host.disk.corrupt_sector(&segment, begin, end, &mut self.random), Kind::LogCorrupted),
+        let Some((any_segment, _)) = written_segment(&host.disk, 1, &mut self.random) else { return Ok(()) };
+        let may_hit_metadata = self.random.percent(METADATA_PERCENT);
+        let (segment, begin, end) = match sometimes_last_batch(&host.disk, &mut self.random) {
+            Some(last_batch) => last_batch,
+            None if may_hit_metadata => (any_segment, 0, self.plan.segment_bytes),
+            None => (any_segment, HEADER, self.plan.segment_bytes - TRAILER),
         };
-        if let Some(at) = at {
-            remove_index(&host.disk, &segment);
-            self.checkers.on_log_corrupted(victim, &intact, &mut self.counters)?;
-            self.counters.add(kind);
-            let what =
-                if kind == Kind::SegmentTruncated { "is lost, with everything after it" } else { "is corrupted" };
-            self.trace.line(self.now, format_args!("{}: byte {at} of {segment} {what}", slot(victim)));
-        }
+        let intact = host.disk.synced_copy();
+        let damaged_at = if truncates {
+            host.disk.truncate_file(&segment, &mut self.random)
+        } else {
+            host.disk.corrupt_sector(&segment, begin, end, &mut self.random)
+        };
+        let Some(at) = damaged_at else { return Ok(()) };
+        remove_index(&host.disk, &segment);
+        self.checkers.on_log_corrupted(victim, &intact, &mut self.counters)?;
+        self.counters.add(if truncates { Kind::SegmentTruncated } else { Kind::LogCorrupted });
+        let what = if truncates { "is lost, with everything after it" } else { "is corrupted" };
+        self.trace.line(self.now, format_args!("{}: byte {at} of {segment} {what}", slot(victim)));
         Ok(())
     }
 
@@ -117,7 +131,8 @@ impl World {
         if let State::Up { writer, .. } = &mut self.hosts[replica].state
             && let Err(error) = writer.flush_marker()
         {
-            return self.stop(replica, &error).map(|()| false);
+            self.stop(replica, &error)?;
+            return Ok(false);
         }
         self.hosts[replica].disk.complete_of(Thread::Log);
         Ok(true)
@@ -149,18 +164,21 @@ impl World {
         true
     }
 
-    /// Corrupts a run, an index or the checkpoint of a state that has spilled. The victim can rebuild those from its own disk.
+    /// Corrupts a run, an index or the checkpoint of a state that has spilled. The victim can rebuild those from its
+    /// own disk.
     fn corrupt_pack(&mut self, victim: usize) -> bool {
         if !self.plan.spills {
             return false;
         }
         let disk = &self.hosts[victim].disk;
         let files = disk.list().expect("the simulated disk lists its files");
-        let packs: Vec<&String> = files
-            .iter()
-            .filter(|it| pack_number(it).or(indexed_segment(it)).is_some() || *it == CHECKPOINT_FILE)
-            .collect();
-        let Some(file) = (!packs.is_empty()).then(|| self.random.pick(&packs)) else { return false };
+        let can_be_rebuilt =
+            |file: &&String| pack_number(file).is_some() || indexed_segment(file).is_some() || *file == CHECKPOINT_FILE;
+        let packs: Vec<&String> = files.iter().filter(can_be_rebuilt).collect();
+        if packs.is_empty() {
+            return false;
+        }
+        let file = self.random.pick(&packs);
         let corrupted = disk.corrupt_file(file, &mut self.random);
         if corrupted {
             self.counters.add(Kind::PackCorrupted);
@@ -191,13 +209,15 @@ impl World {
     pub(super) fn check_scrubbing(&mut self, replica: usize, counters: ScrubbingCounters) -> Result<(), Violation> {
         let before = std::mem::replace(&mut self.hosts[replica].scrubbing, counters);
         self.counters.add_many(Kind::Scrubbed, counters.checked - before.checked);
+        if counters.damaged == before.damaged {
+            return Ok(());
+        }
+        let disk = &self.hosts[replica].disk;
+        // A misdirected read explains only one report.
+        let is_misread = disk.has_misread() && counters.damaged == 1;
+        let was_corrupted = self.checkers.corrupt_chunk(replica).is_some() || self.checkers.was_log_damaged(replica);
         require!(
-            counters.damaged == before.damaged
-                || self.hosts[replica].disk.has_failed()
-                || (self.hosts[replica].disk.has_misread() && counters.damaged == 1)
-                || self.checkers.corrupt_chunk(replica).is_some()
-                || self.checkers.was_log_damaged(replica)
-                || self.hosts[replica].disk.has_bad_sector(),
+            disk.has_failed() || is_misread || was_corrupted || disk.has_bad_sector(),
             "no errors on a healthy disk",
             "{} reports an intact file as damaged",
             slot(replica)
@@ -244,16 +264,23 @@ impl World {
 /// the damage that outlasts a start.
 pub(crate) fn remove_index(disk: &SimDisk, segment: &str) {
     let files = disk.list().expect("the simulated disk lists its files");
-    let is_its_index =
-        |file: &&String| indexed_segment(file).is_some_and(|it| lockstep_wal::segment_file(it) == segment);
-    files.iter().filter(is_its_index).for_each(|index| _ = disk.remove(index));
+    for file in &files {
+        let Some(number) = indexed_segment(file) else { continue };
+        if lockstep_wal::segment_file(number) == segment {
+            _ = disk.remove(file);
+        }
+    }
     disk.complete();
 }
 
 /// Chooses a segment with at least `batches` synced batches. Returns its name and the offset of its last batch.
 pub(crate) fn written_segment(disk: &SimDisk, batches: usize, random: &mut Random) -> Option<(String, u64)> {
     let mut written = written_segments(disk, batches);
-    (!written.is_empty()).then(|| written.swap_remove(random.below(written.len() as u64) as usize))
+    if written.is_empty() {
+        return None;
+    }
+    let chosen = random.below(written.len() as u64) as usize;
+    Some(written.swap_remove(chosen))
 }
 
 /// In [`LAST_BATCH_PERCENT`] of the calls, returns the segment of the last batch and the range of its first block.

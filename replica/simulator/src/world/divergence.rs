@@ -59,7 +59,10 @@ impl World {
         let State::Up { engine, .. } = &mut host.state else { return false };
         // The other workloads compare the whole state with their models.
         let is_key_value = self.plan.machine.is_none() && self.plan.etcd.is_none();
-        let Some(state) = engine.state().filter(|state| is_key_value && !state.has_spilled()) else { return false };
+        let Some(state) = engine.state() else { return false };
+        if !is_key_value || state.has_spilled() {
+            return false;
+        }
         let Some(value) = state.store().iter().next().map(|(_, value)| value.to_vec()) else { return false };
         host.latent_flip = Some(state.applied());
         engine.corrupt_value(LATENT_KEY, &value);
@@ -72,7 +75,8 @@ impl World {
     pub(super) fn observe_announcement(&mut self, from: usize, to: usize, message: &PeerMessage) {
         let PeerMessage::Snapshots { kept, .. } = message else { return };
         let host = &self.hosts[to];
-        let (Some(flipped_after), State::Up { engine, .. }) = (host.latent_flip, &host.state) else { return };
+        let Some(flipped_after) = host.latent_flip else { return };
+        let State::Up { engine, .. } = &host.state else { return };
         let status = engine.status(self.local(to));
         let is_contradicted = status.snapshots.newest.is_some_and(|newest| {
             newest > flipped_after && kept.iter().any(|snapshot| snapshot.block.height == newest)
@@ -130,10 +134,8 @@ impl World {
         match found.state {
             StateDoubt::Over => {
                 if divergence_state != Some(StateDoubt::Over) {
-                    self.counters.add_many(
-                        Kind::KeyNamed,
-                        u64::from(matches!(found.cause, Cause::Differs { key: Some(_), .. })),
-                    );
+                    let names_key = matches!(found.cause, Cause::Differs { key: Some(_), .. });
+                    self.count_if(names_key, Kind::KeyNamed);
                     self.checkers.check_divergence_report(replica, found)?;
                 }
                 return Ok(());

@@ -12,7 +12,9 @@ impl World {
         progress: &Progress,
         output: &Output,
     ) -> Result<bool, Violation> {
-        if let (Some(machine), RoleName::Leader) = (&mut self.checkers.machine, progress.role) {
+        if progress.role == RoleName::Leader
+            && let Some(machine) = &mut self.checkers.machine
+        {
             let is_stale = self.now <= self.hosts[replica].stale_clock.0;
             machine.on_leader_polled(self.now, progress.view, progress.head, is_stale);
         }

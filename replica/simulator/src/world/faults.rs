@@ -47,15 +47,20 @@ impl World {
             }
             Fault::HandOver if self.hosts[victim].paused_until[0] > self.now => {}
             Fault::HandOver => {
-                let target = self.random.percent(70).then(|| slot(self.random.below(self.hosts.len() as u64) as usize));
+                let target = if self.random.percent(70) {
+                    let successor = self.random.below(self.hosts.len() as u64) as usize;
+                    Some(slot(successor))
+                } else {
+                    None
+                };
                 self.trace.line(self.now, format_args!("{} is asked to transfer leadership", slot(victim)));
                 self.handle(victim, EngineEvent::HandOver(target))?;
             }
             Fault::Hang => {
                 self.counters.add(Kind::DiskHang);
-                let others =
-                    self.hosts.iter().enumerate().any(|(other, host)| other != victim && host.hangs_until > self.now);
-                self.count_if(others, Kind::TwoHung);
+                let hangs = |replica: usize| self.hosts[replica].hangs_until > self.now;
+                let another_hangs = (0..self.hosts.len()).any(|other| other != victim && hangs(other));
+                self.count_if(another_hangs, Kind::TwoHung);
                 self.trace.line(self.now, format_args!("disk of {} hangs", slot(victim)));
                 self.hosts[victim].hangs_until = self.now + self.random.between(self.plan.second, 6 * self.plan.second);
             }
@@ -64,6 +69,7 @@ impl World {
                 let until = self.now + self.random.between(self.plan.second / 10, 4 * self.plan.second);
                 self.trace.line(self.now, format_args!("{} is paused until {until}", slot(victim)));
                 let stale_clock = self.local(victim);
+                // Each source resumes at its own time, so the process meets their waiting events in any order.
                 let paused_until = std::array::from_fn(|_| until + self.random.below(1_000));
                 let resumes_at = *paused_until.iter().min().expect("there is at least one event source");
                 // The replica process reads its clock after it has received its events, and leases rely on that.
@@ -116,7 +122,8 @@ impl World {
             _ => {
                 self.counters.add(Kind::TransferCut);
                 self.trace.line(self.now, format_args!("{} is partitioned from {}", slot(receiver), slot(source)));
-                (self.cut[source][receiver], self.cut[receiver][source]) = (true, true);
+                self.cut[source][receiver] = true;
+                self.cut[receiver][source] = true;
                 self.restore_links_later(self.cut_until);
             }
         }
@@ -144,14 +151,20 @@ impl World {
         let others: Vec<usize> = (0..count).filter(|replica| *replica != victim).collect();
         let peer = self.random.pick(&others);
         let kind = self.random.below(8);
+        // A replica is never cut off from itself.
         let mut cut = |from: usize, to: usize| self.cut[from][to] = from != to;
         match kind {
-            0 => others.iter().for_each(|other| {
-                cut(victim, *other);
-                cut(*other, victim);
-            }),
+            0 => {
+                // The victim is isolated.
+                for other in &others {
+                    cut(victim, *other);
+                    cut(*other, victim);
+                }
+            }
+            // The victim cannot send, or cannot receive.
             1 => others.iter().for_each(|other| cut(victim, *other)),
             2 => others.iter().for_each(|other| cut(*other, victim)),
+            // One link fails in one direction.
             3 => cut(victim, peer),
             4 => cut(peer, victim),
             5 => {
@@ -184,7 +197,8 @@ impl World {
 
     /// Schedules the end of a partition that begins now, no sooner than `earliest`.
     pub(super) fn restore_links_later(&mut self, earliest: Micros) {
-        self.cut_until = earliest.max(self.now + self.random.around(self.plan.cut_time));
+        let duration = self.random.around(self.plan.cut_time);
+        self.cut_until = earliest.max(self.now + duration);
         self.at(self.cut_until, Event::RestoreLinks);
     }
 }

@@ -55,7 +55,7 @@ impl World {
         if self.plan.load_after_faults {
             // Allow time for a hung disk to return, for an election and for a snapshot transfer.
             let consensus = &self.plan.consensus;
-            let hangs = self.plan.faults.hang.map_or(0, |_| 6 * self.plan.second);
+            let hangs = if self.plan.faults.hang.is_some() { 6 * self.plan.second } else { 0 };
             let half = hangs + consensus.slow_disk + 8 * consensus.election + SNAPSHOT_FETCH;
             // The load must end before the deadlines of the phases, which the distance extends only once.
             let half = half + self.plan.phase_delay() / 2;
@@ -106,7 +106,9 @@ impl World {
         // On a slow link, every snapshot may be obsolete by the time it arrives.
         let slow = self.plan.micros_per_kib > 0
             || self.plan.snapshots.serve_bytes_per_second.is_some_and(|rate| rate < SLOW_TRANSFER);
-        let lagging = lagging.filter(|_| !half && !slow);
+        if half || slow {
+            return Ok(());
+        }
         require!(lagging.is_none(), "progress", "{lagging:?} lacks blocks below {before}\n{}", self.describe());
         Ok(())
     }
@@ -132,7 +134,9 @@ impl World {
     /// Returns whether a long run has done enough. Starts replacing an original voter if one remains.
     fn has_run_long_enough(&mut self) -> bool {
         let original_voters: Vec<usize> = (0..self.plan.replicas).filter(|replica| self.is_voter(*replica)).collect();
-        if let Some(voter) = original_voters.first().filter(|_| self.now > self.plan.chaos) {
+        if self.now > self.plan.chaos
+            && let Some(voter) = original_voters.first()
+        {
             self.replace(*voter);
         }
         let busy = self.checkers.height() >= Height::new(LIFE_BLOCKS);

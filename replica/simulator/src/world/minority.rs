@@ -43,8 +43,11 @@ impl World {
             return Ok(());
         }
         let count = self.random.between(1, spare);
-        let faulty: Vec<usize> =
-            (0..count).map(|_| healthy.swap_remove(self.random.below(healthy.len() as u64) as usize)).collect();
+        let mut faulty = Vec::new();
+        for _ in 0..count {
+            let chosen = self.random.below(healthy.len() as u64) as usize;
+            faulty.push(healthy.swap_remove(chosen));
+        }
         let duration = (FAULTY_ELECTIONS * self.plan.election_timeout()).max(2 * self.plan.consensus.slow_disk);
         self.minority_until = (self.now + duration).max(self.load_until);
         for replica in faulty {

@@ -197,32 +197,31 @@ enum Phase {
 impl World {
     pub fn new(seed: u64, scenario: Scenario, without: &[String], lines: Lines) -> Self {
         let mut random = Random::new(seed);
-        let plan = Plan::draw(scenario, &mut random).with_machine(seed).with_network(seed).without(without).calmed();
+        let drawn = Plan::draw(scenario, &mut random);
+        let plan = drawn.with_machine(seed).with_network(seed).without(without).calmed();
         let count = plan.replicas;
         let service = ServiceId::from_bytes(random.bytes());
         let ids: Vec<ReplicaId> = (0..count).map(|_| ReplicaId::from_bytes(random.bytes())).collect();
+        let machine = if plan.etcd.is_some() { Genesis::ETCD } else { KeyValueWithFaults::NAME };
         let genesis = Genesis {
             service,
             fault_model: FaultModel::Crash,
             voters: ids.clone(),
-            machine: plan.etcd.map_or(KeyValueWithFaults::NAME, |_| Genesis::ETCD).to_owned(),
+            machine: machine.to_owned(),
             sessions_max: plan.sessions_max,
             reply_bytes_max: plan.reply_bytes_max,
             snapshot_bytes: plan.snapshot_bytes,
         };
         let log_ids = ids.iter().map(|id| WalId { service: *service.as_bytes(), replica: *id.as_bytes() }).collect();
-        let hosts = ids
-            .iter()
-            .enumerate()
-            .map(|(replica, id)| {
-                let disk = Arc::new(SimDisk::default());
-                let mut identity =
-                    Identity::start(&*disk, *id.as_bytes()).expect("an identity can be created on an empty disk");
-                identity.adopt(genesis.clone(), &*disk).expect("a new identity accepts a genesis");
-                disk.complete();
-                Host::new(replica, disk, *id, Stage::Member, plan.drift, &mut random)
-            })
-            .collect();
+        let mut hosts = Vec::new();
+        for (replica, id) in ids.iter().enumerate() {
+            let disk = Arc::new(SimDisk::default());
+            let mut identity =
+                Identity::start(&*disk, *id.as_bytes()).expect("an identity can be created on an empty disk");
+            identity.adopt(genesis.clone(), &*disk).expect("a new identity accepts a genesis");
+            disk.complete();
+            hosts.push(Host::new(replica, disk, *id, Stage::Member, plan.drift, &mut random));
+        }
         let clients: Vec<Client> =
             (0..plan.clients.count).map(|_| Client::new(0, random.bytes(), &plan.clients)).collect();
         let machine_checker = plan.machine.map(|machine| MachineChecker::new(machine, plan.drift));
@@ -264,6 +263,17 @@ impl World {
     /// Runs the simulation to its end or to the first violation.
     pub fn run(&mut self) -> Result<(), Violation> {
         self.trace.line(self.now, format_args!("{}", self.plan));
+        self.schedule_first_events()?;
+        self.take_events()?;
+        let segments = self.hosts.iter().map(|host| host.disk.allocated()).sum();
+        self.counters.add_many(Kind::Segment, segments);
+        let misreads = self.hosts.iter().map(|host| host.disk.misreads()).sum();
+        self.counters.add_many(Kind::Misread, misreads);
+        Ok(())
+    }
+
+    /// Starts the replicas and the workloads, and schedules the first fault of each kind and the end of the faults.
+    fn schedule_first_events(&mut self) -> Result<(), Violation> {
         for replica in 0..self.hosts.len() {
             self.after(self.plan.downtime.min(self.plan.second) / 2, Event::Restart { replica });
         }
@@ -292,8 +302,8 @@ impl World {
         ];
         for (fault, mean) in faults {
             if let Some(mean) = mean {
-                let at = self.random.around(mean);
-                self.after(at, Event::Fault(fault));
+                let delay = self.random.around(mean);
+                self.after(delay, Event::Fault(fault));
             }
         }
         self.after(1, Event::Monitor);
@@ -305,23 +315,34 @@ impl World {
             self.after(delay, Event::DamageQuorum);
         }
         self.after(self.plan.chaos, Event::Heal);
-        let (mut moment, mut at_once) = (0, 0);
+        Ok(())
+    }
+
+    /// Takes events in the order of their times until the run is done. Checks that time advances, and that the phases
+    /// after the faults meet their deadlines.
+    fn take_events(&mut self) -> Result<(), Violation> {
+        let mut moment = 0;
+        let mut at_once = 0;
         while self.phase != Phase::Done {
             let (at, event) = self.queue.pop().expect("the event queue is never empty");
             assert!(at >= self.now, "simulated time went backwards");
             self.pass_lease_time(at);
             self.now = at;
             self.workload.set_time(at);
-            at_once = if moment == at { at_once + 1 } else { 0 };
-            moment = at;
+            // A livelock would never reach a deadline, so count the events of each instant.
+            if at == moment {
+                at_once += 1;
+            } else {
+                moment = at;
+                at_once = 0;
+            }
             require!(at_once < EVENTS_AT_ONCE_MAX, "progress", "{EVENTS_AT_ONCE_MAX} events at one moment");
             self.take(event)?;
             if let Phase::Probing { until, .. } | Phase::Converging { until } = self.phase {
                 require!(self.now <= until, "progress", "{}", self.describe());
             }
         }
-        self.counters.add_many(Kind::Segment, self.hosts.iter().map(|host| host.disk.allocated()).sum());
-        self.counters.add_many(Kind::Misread, self.hosts.iter().map(|host| host.disk.misreads()).sum());
+
         Ok(())
     }
 
@@ -340,6 +361,7 @@ impl World {
         {
             let host = &mut self.hosts[replica];
             let until = host.paused_until[source];
+            // A wake-up counts only at the time that the host expects, so that time moves with the event.
             if let Event::Wake { process, .. } = event
                 && process == host.process
             {
@@ -350,7 +372,8 @@ impl World {
         }
         match event {
             Event::Deliver { from, to, sent, epoch, message } => {
-                if self.cut[from][to] || sent.is_some_and(|sent| sent < self.streams[from][to].at) {
+                let was_stream_broken = sent.is_some_and(|sent| sent < self.streams[from][to].at);
+                if self.cut[from][to] || was_stream_broken {
                     self.counters.add(Kind::LostToPartition);
                     return Ok(());
                 }

@@ -15,26 +15,11 @@ impl World {
         from: usize,
         Outgoing { to, epoch, message, lane }: Outgoing,
     ) -> Result<(), Violation> {
-        let (to, process) = (index(to), self.hosts[from].process);
+        let to = index(to);
+        let process = self.hosts[from].process;
         let obligation = self.checkers.on_send(from, process, &message, &mut self.counters)?;
-        if let Some(Obligation::Lead(view)) = obligation {
-            self.checkers.check_view_start(view, self.configs_for(view))?;
-        }
-        let is_ack = matches!(obligation, Some(Obligation::Block(..)));
-        let first = is_ack && !std::mem::replace(&mut self.hosts[from].acknowledged, true);
         if let Some(obligation) = obligation {
-            let one_in = match obligation {
-                Obligation::Block(..) if !first => CHECK_ONE_IN,
-                Obligation::Block(..) | Obligation::Timeout(..) | Obligation::Lead(_) => match self.plan.scenario {
-                    Scenario::Short => CHECK_RARE_ONE_IN_SHORT,
-                    _ => CHECK_RARE_ONE_IN,
-                },
-            };
-            if self.random.below(one_in) == 0 {
-                let copy = self.hosts[from].disk.synced_copy();
-                let durable = self.checkers.replay(from, copy, &mut self.counters)?;
-                self.checkers.check_obligation(from, obligation, &durable)?;
-            }
+            self.check_obligation(from, obligation)?;
         }
         match &message {
             PeerMessage::Forward { .. } => self.counters.add(Kind::Forwarded),
@@ -71,7 +56,8 @@ impl World {
         let link = self.plan.peer_links.clone();
         if !is_at_most_once && self.random.per_mille(link.duplicate) {
             self.counters.add(Kind::Duplicated);
-            let at = self.now + self.plan.round_trip / 2 + travel(&link, &mut self.random, &mut self.counters).0;
+            let (delay, _) = travel(&link, &mut self.random, &mut self.counters);
+            let at = self.now + self.plan.round_trip / 2 + delay;
             self.at(at, Event::Deliver { from, to, sent, epoch, message: Box::new(message.clone()) });
         }
         if self.random.per_mille(link.loss) {
@@ -83,12 +69,42 @@ impl World {
         let transmission = body_bytes(&message) * self.plan.micros_per_kib / 1024;
         self.count_if(transmission >= SLOW, Kind::Slow);
         let busy = self.peer_arrivals.entry((from, to, lane)).or_default();
-        let at = if overtaken { self.now + delay } else { (self.now + delay).max(*busy) + transmission };
+        let mut at = self.now + delay;
+        // A message that keeps its place waits for the earlier ones of its lane, and holds up the later ones.
         if !overtaken {
+            at = at.max(*busy) + transmission;
             *busy = at;
         }
         self.at(at, Event::Deliver { from, to, sent, epoch, message: Box::new(message) });
         Ok(())
+    }
+
+    /// Checks that a new view has a quorum. For a sample of the messages, also checks that the sender's disk holds what
+    /// the message promises.
+    fn check_obligation(&mut self, from: usize, obligation: Obligation) -> Result<(), Violation> {
+        let is_rare = match obligation {
+            Obligation::Lead(view) => {
+                self.checkers.check_view_start(view, self.configs_for(view))?;
+                true
+            }
+            Obligation::Timeout(..) => true,
+            Obligation::Block(..) => {
+                let is_first_of_process = !self.hosts[from].acknowledged;
+                self.hosts[from].acknowledged = true;
+                is_first_of_process
+            }
+        };
+        let one_in = match self.plan.scenario {
+            _ if !is_rare => CHECK_ONE_IN,
+            Scenario::Short => CHECK_RARE_ONE_IN_SHORT,
+            _ => CHECK_RARE_ONE_IN,
+        };
+        if self.random.below(one_in) != 0 {
+            return Ok(());
+        }
+        let copy = self.hosts[from].disk.synced_copy();
+        let durable = self.checkers.replay(from, copy, &mut self.counters)?;
+        self.checkers.check_obligation(from, obligation, &durable)
     }
 
     /// Breaks a peer stream. Messages in flight are lost, and the stream reconnects after a short delay.

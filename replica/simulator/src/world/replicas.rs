@@ -50,7 +50,8 @@ impl World {
     /// Polls a replica's engine, runs the checkers on its output, and carries out that output as the real host would.
     pub(super) fn poll(&mut self, replica: usize) -> Result<(), Violation> {
         self.check_repairs(replica)?;
-        let (now, wall) = (self.local(replica), self.wall_time(replica));
+        let now = self.local(replica);
+        let wall = self.wall_time(replica);
         let host = &mut self.hosts[replica];
         let State::Up { engine, .. } = &mut host.state else { return Ok(()) };
         let mut output = match engine.poll(now, wall) {
@@ -58,12 +59,15 @@ impl World {
             Err(error) => return self.stop(replica, &error),
         };
         if let Some(applied) = engine.state().map(|state| state.applied()) {
-            let (me, before) = (slot(replica), std::mem::replace(&mut host.served, applied));
+            let me = slot(replica);
+            let before = std::mem::replace(&mut host.served, applied);
             require!(applied >= before, "a replica never goes back", "{me} serves height {applied} after {before}");
         }
-        let (progress, divergence, epochs) = (engine.progress(), engine.divergence(), engine.epochs());
-        let changes = output.installed.is_some() || !output.applied.is_empty() || epochs != host.epochs;
-        let membership = changes.then(|| engine.membership());
+        let progress = engine.progress();
+        let divergence = engine.divergence();
+        let epochs = engine.epochs();
+        let may_have_new_members = output.installed.is_some() || !output.applied.is_empty() || epochs != host.epochs;
+        let membership = may_have_new_members.then(|| engine.membership());
         host.epochs = epochs;
         let events = std::mem::take(&mut host.events);
         self.check_queues(replica, events, &output)?;
@@ -75,8 +79,10 @@ impl World {
         });
         self.checkers.on_progress(replica, &progress, fenced)?;
         let host = &mut self.hosts[replica];
-        let (before, view_before) = (host.role, host.view);
-        (host.role, host.view) = (progress.role, progress.view);
+        let before = host.role;
+        let view_before = host.view;
+        host.role = progress.role;
+        host.view = progress.view;
         if before != progress.role || view_before != progress.view {
             self.trace
                 .line(self.now, format_args!("{} is {:?} in view {}", slot(replica), progress.role, progress.view));
@@ -117,8 +123,8 @@ impl World {
         // The process may crash after sending only some of its messages.
         let crashes =
             !send.is_empty() && self.phase == Phase::Chaos && self.random.per_mille(self.plan.crash_while_sending);
-        let last = if crashes { self.random.below(send.len() as u64) as usize } else { send.len() };
-        for outgoing in send.into_iter().take(last) {
+        let sent_count = if crashes { self.random.below(send.len() as u64) as usize } else { send.len() };
+        for outgoing in send.into_iter().take(sent_count) {
             self.send(replica, outgoing)?;
         }
         if crashes {
@@ -199,7 +205,8 @@ impl World {
     pub(super) fn crash_soon(&mut self, replica: usize, percent: u64, kind: Kind) {
         if self.phase == Phase::Chaos && self.random.percent(percent) {
             self.counters.add(kind);
-            let (power, process) = (self.random.percent(self.plan.power), self.hosts[replica].process);
+            let power = self.random.percent(self.plan.power);
+            let process = self.hosts[replica].process;
             let delay = self.random.below(2 * self.plan.peer_links.latency.1 + 2 * self.plan.disk.1);
             self.after(delay, Event::Crash { replica, process, power });
         }
@@ -248,7 +255,8 @@ impl World {
         if stays_down || matches!(self.hosts[replica].stage, Stage::Waiting | Stage::Lost) {
             return Ok(());
         }
-        let second_copy = self.check_disk_at_start(replica)?.is_some_and(|durable| durable.second_copy);
+        let durable = self.check_disk_at_start(replica)?;
+        let second_copy = durable.is_some_and(|durable| durable.second_copy);
         self.count_if(second_copy, Kind::SecondCopy);
         if self.hosts[replica].disk.has_bad_sector() && !self.checkers.has_corrupt_log(replica) {
             self.counters.add(Kind::LogCorrupted);
@@ -275,7 +283,8 @@ impl World {
                 self.start_failed(replica, &error);
                 return Ok(());
             }
-            started => started.map_err(|error| refusal(replica, &error))?,
+            Err(error) => return Err(refusal(replica, &error)),
+            Ok(engine) => engine,
         };
         // Check that the start itself has not removed anything.
         let check_again = self.plan.scenario != Scenario::Short || self.random.below(CHECK_START_ONE_IN) == 0;
@@ -292,7 +301,8 @@ impl World {
         }
         self.checkers.on_state_loaded(replica, applied);
         host.state = State::Starting(Box::new(engine));
-        let (process, hangs_until) = (host.process, host.hangs_until);
+        let process = host.process;
+        let hangs_until = host.hangs_until;
         let delay = self.random.between(1_000, 100_000).max(hangs_until.saturating_sub(self.now));
         self.after(delay, Event::Started { replica, process });
         Ok(())
@@ -312,7 +322,8 @@ impl World {
         }
         let copy = self.hosts[replica].disk.cached_copy();
         let durable = self.checkers.replay(replica, copy, &mut self.counters)?;
-        self.checkers.check_restart(replica, &durable).map(|()| Some(durable))
+        self.checkers.check_restart(replica, &durable)?;
+        Ok(Some(durable))
     }
 
     /// Starts an engine on a disk.
@@ -358,7 +369,8 @@ impl World {
         host.acknowledged = false;
         host.handshakes.clear();
         let (known, _, _) = engine.epochs();
-        let (writer, has_resumed) = (Box::new(engine.take_writer()), engine.has_resumed());
+        let writer = Box::new(engine.take_writer());
+        let has_resumed = engine.has_resumed();
         host.role = RoleName::Follower;
         host.view = View::ZERO;
         host.state = State::Up { engine, writer };
@@ -427,11 +439,6 @@ impl World {
             if lost.scattered {
                 self.counters.add(Kind::Scattered);
             }
-        } else {
-            host.disk.kill(&mut self.random);
-            self.trace.line(self.now, format_args!("{} is killed", slot(replica)));
-        }
-        if power {
             // Only this disk has changed, so the quorum needs checking only if this disk lacks the last committed
             // block.
             let disk = Arc::clone(&self.hosts[replica].disk);
@@ -439,6 +446,8 @@ impl World {
                 self.check_committed()?;
             }
         } else {
+            host.disk.kill(&mut self.random);
+            self.trace.line(self.now, format_args!("{} is killed", slot(replica)));
             // The kernel closes the connections of a killed process. After a power cut, peers see only silence.
             for other in (0..self.hosts.len()).filter(|other| *other != replica) {
                 if !self.cut[replica][other] && self.random.percent(80) {
@@ -447,11 +456,13 @@ impl World {
             }
         }
         let mut notified = Vec::new();
-        for requester in
-            tokens.into_values().map(|waiting| waiting.requester).filter(|requester| requester.client != MONITOR)
-        {
-            if !notified.contains(&(requester.client, requester.generation)) && self.random.percent(80) {
-                notified.push((requester.client, requester.generation));
+        for Waiting { requester, .. } in tokens.into_values() {
+            let connection = (requester.client, requester.generation);
+            if requester.client == MONITOR || notified.contains(&connection) {
+                continue;
+            }
+            if self.random.percent(80) {
+                notified.push(connection);
             }
         }
         for (client, generation) in notified {

@@ -58,7 +58,9 @@ impl World {
                 detail: format!("{} answers {token:?} twice", slot(replica)),
             });
         };
-        if let (Answer::Outcome(outcome), None) = (&answer, self.plan.etcd) {
+        if self.plan.etcd.is_none()
+            && let Answer::Outcome(outcome) = &answer
+        {
             self.check_failure(&waiting, outcome)?;
         }
         let Waiting { requester, since, view, height: _ } = waiting;
@@ -72,7 +74,8 @@ impl World {
         let State::Up { engine, .. } = &self.hosts[replica].state else { unreachable!("a replica that answers is up") };
         let leader = engine.leader(now).map(|leader| Target(leader.get() - 1));
         let leads = leader == Some(Target(replica as u32));
-        let hint = leader.filter(|_| !leads && self.random.percent(self.plan.clients.follow_hints));
+        let follows_hint = leader.is_some() && !leads && self.random.percent(self.plan.clients.follow_hints);
+        let hint = if follows_hint { leader } else { None };
         let refused =
             |kind, never_proposed| ClientAnswer::Refused(ClientRefusal { kind, never_proposed, leader: hint });
         let answer = match (answer, &requester.operation) {

@@ -54,7 +54,8 @@ impl World {
         }
         let others: Vec<usize> =
             (0..self.hosts.len()).filter(|other| *other != victim && self.is_voter(*other)).collect();
-        let (id, holds) = (host.id, *holds);
+        let id = host.id;
+        let holds = *holds;
         for other in &others {
             if !self.remembers_more(*other, id, holds)? {
                 return Ok(());
@@ -172,11 +173,14 @@ impl World {
     /// above `than`. A remembered vote is not enough, because the restored replica can cast the same vote again before
     /// it meets a peer.
     fn remembers_more(&mut self, replica: usize, id: ReplicaId, than: Watermark) -> Result<bool, Violation> {
-        Ok(self.engine_from_disk(replica)?.peer_record(id).is_some_and(|known| known.observed.rank > than.rank))
+        let engine = self.engine_from_disk(replica)?;
+        let Some(known) = engine.peer_record(id) else { return Ok(false) };
+        Ok(known.observed.rank > than.rank)
     }
 
     fn believes_it_votes(&mut self, replica: usize) -> Result<bool, Violation> {
-        Ok(self.engine_from_disk(replica)?.membership().newest.voter(slot(replica)).is_some())
+        let membership = self.engine_from_disk(replica)?.membership();
+        Ok(membership.newest.voter(slot(replica)).is_some())
     }
 
     /// Starts a throwaway engine from a copy of the replica's synced disk.
@@ -189,14 +193,17 @@ impl World {
     /// met.
     pub(super) fn accepts(&mut self, to: usize, from: usize) -> Result<bool, Violation> {
         if self.hosts[to].rolled_back.as_ref().is_some_and(|observers| observers.contains(&from)) {
-            return self.detect_rollback(to, from).map(|()| false);
+            self.detect_rollback(to, from)?;
+            return Ok(false);
         }
-        let (report, id) = (self.hosts[from].boot_report, self.hosts[from].id);
+        let report = self.hosts[from].boot_report;
+        let id = self.hosts[from].id;
         if self.hosts[to].handshakes.get(&from) == Some(&report.nonce) {
             return Ok(true);
         }
+        let now = self.local(to);
         // An old release knows no level above its own.
-        let (now, level) = (self.local(to), self.supported_level(from).min(self.supported_level(to)));
+        let level = self.supported_level(from).min(self.supported_level(to));
         let State::Up { engine, .. } = &mut self.hosts[to].state else { return Ok(false) };
         match engine.admit_peer(now, id, report) {
             Ok(()) => {
@@ -207,8 +214,9 @@ impl World {
                 // Messages from the process before the rollback may still be in flight. They are valid as long as the
                 // restored replica is not up, because it cannot have sent them.
                 let runs = matches!(self.hosts[from].state, State::Up { .. });
-                let can_detect =
-                    self.hosts[from].rolled_back.as_ref().is_some_and(|observers| runs && observers.contains(&to));
+                let is_observer =
+                    self.hosts[from].rolled_back.as_ref().is_some_and(|observers| observers.contains(&to));
+                let can_detect = runs && is_observer;
                 require!(!can_detect, "rollback is detected", "{} accepts messages from {}", slot(to), slot(from));
                 self.hosts[to].handshakes.insert(from, report.nonce);
                 Ok(true)
@@ -223,9 +231,14 @@ impl World {
     /// Performs the handshake that precedes a message from `observer` to a rolled-back replica. The observer must
     /// detect the rollback and send nothing.
     fn detect_rollback(&mut self, replica: usize, observer: usize) -> Result<(), Violation> {
-        let (report, id, now) = (self.hosts[replica].boot_report, self.hosts[replica].id, self.local(observer));
+        let report = self.hosts[replica].boot_report;
+        let id = self.hosts[replica].id;
+        let now = self.local(observer);
         let reachable = !self.cut[replica][observer] && self.hosts[observer].paused_until[0] <= self.now;
-        let (State::Up { .. }, true) = (&self.hosts[replica].state, reachable) else { return Ok(()) };
+        let runs = matches!(self.hosts[replica].state, State::Up { .. });
+        if !runs || !reachable {
+            return Ok(());
+        }
         let State::Up { engine, .. } = &mut self.hosts[observer].state else { return Ok(()) };
         match engine.admit_peer(now, id, report) {
             Err(rollback) => self.retire(replica, rollback),

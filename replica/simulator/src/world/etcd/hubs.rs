@@ -19,7 +19,8 @@ pub(in crate::world) struct WatchHub {
 impl World {
     /// Returns the hub of a running replica, and starts it on first use.
     pub(super) fn hub(&mut self, replica: usize) -> &mut WatchHub {
-        let (window_bytes, process) = (self.etcd_plan().window_bytes, self.hosts[replica].process);
+        let window_bytes = self.etcd_plan().window_bytes;
+        let process = self.hosts[replica].process;
         if self.hosts[replica].watch_hub.is_none() {
             self.after(self.plan.second, Event::Etcd(EtcdEvent::Tick { replica, process }));
         }
@@ -32,7 +33,8 @@ impl World {
     }
 
     pub(super) fn wake_hub(&mut self, replica: usize) {
-        if self.has_watches(replica) && !std::mem::replace(&mut self.hub(replica).is_reading, true) {
+        if self.has_watches(replica) && !self.hub(replica).is_reading {
+            self.hub(replica).is_reading = true;
             let process = self.hosts[replica].process;
             self.schedule_etcd(self.etcd_plan().late_hubs, EtcdEvent::Follow { replica, process });
         }

@@ -40,11 +40,21 @@ pub(super) struct Stream {
 impl World {
     /// Opens a stream to a running replica.
     pub(super) fn open_stream(&mut self, watcher: usize, replica: usize) {
-        let (id, process) = (self.hub(replica).hub.open(watcher), self.hosts[replica].process);
-        let (commands, task, unread, is_scheduled, is_blocked) = Default::default();
+        let id = self.hub(replica).hub.open(watcher);
+        let process = self.hosts[replica].process;
+
         let this = &mut self.watchers[watcher];
         this.streams += 1;
-        this.stream = Some(Stream { replica, process, id, commands, task, unread, is_scheduled, is_blocked });
+        this.stream = Some(Stream {
+            replica,
+            process,
+            id,
+            commands: Vec::new(),
+            task: None,
+            unread: VecDeque::new(),
+            is_scheduled: false,
+            is_blocked: false,
+        });
     }
 
     pub(super) fn close_stream(&mut self, watcher: usize) {
@@ -74,7 +84,8 @@ impl World {
     pub(super) fn read_stream(&mut self, watcher: usize) -> pb::WatchResponse {
         let stream = self.stream(watcher);
         let response = stream.unread.pop_front().expect("a watcher reads only while there are responses");
-        let (has_more, was_blocked) = (!stream.unread.is_empty(), std::mem::take(&mut stream.is_blocked));
+        let has_more = !stream.unread.is_empty();
+        let was_blocked = std::mem::take(&mut stream.is_blocked);
         if has_more {
             self.schedule_receive(watcher);
         }
@@ -85,8 +96,10 @@ impl World {
     }
 
     pub(super) fn wake_stream(&mut self, watcher: usize) {
-        if !std::mem::replace(&mut self.stream(watcher).is_scheduled, true) {
-            let (replica, stream) = (self.stream(watcher).replica, self.watchers[watcher].streams);
+        if !self.stream(watcher).is_scheduled {
+            self.stream(watcher).is_scheduled = true;
+            let replica = self.stream(watcher).replica;
+            let stream = self.watchers[watcher].streams;
             self.schedule_etcd(0, EtcdEvent::Serve { replica, watcher, stream });
         }
     }
@@ -94,19 +107,23 @@ impl World {
     /// Continues a stream until it next has to wait.
     pub(super) fn serve_stream(&mut self, watcher: usize) -> Result<(), Violation> {
         let stream = self.stream(watcher);
-        (stream.is_scheduled, stream.is_blocked) = (false, stream.unread.len() >= UNREAD_MAX);
+        stream.is_scheduled = false;
+        stream.is_blocked = stream.unread.len() >= UNREAD_MAX;
         if stream.is_blocked {
             self.counters.add(Kind::StreamBlocked);
             return Ok(());
         }
-        let (replica, id) = (stream.replica, stream.id);
+        let replica = stream.replica;
+        let id = stream.id;
         match stream.task.take() {
             waiting @ Some(Task::Barrier(_)) => {
                 stream.task = waiting;
                 return Ok(());
             }
             Some(Task::Execute(commands, head)) => {
-                commands.into_iter().for_each(|it| self.execute_stream_command(watcher, it, &head))
+                for command in commands {
+                    self.execute_stream_command(watcher, command, &head);
+                }
             }
             Some(Task::Collect(read)) => self.collect_batch(watcher, &read),
             None if !stream.commands.is_empty() => return self.begin_commands(watcher),
@@ -136,7 +153,8 @@ impl World {
 
     fn begin_commands(&mut self, watcher: usize) -> Result<(), Violation> {
         let stream = self.stream(watcher);
-        let (replica, commands) = (stream.replica, std::mem::take(&mut stream.commands));
+        let replica = stream.replica;
+        let commands = std::mem::take(&mut stream.commands);
         if !commands.iter().any(|command| matches!(command, StreamCommand::Create(watch) if watch.start_revision == 0))
         {
             self.read_head(watcher, commands);
@@ -144,7 +162,8 @@ impl World {
         }
         stream.task = Some(Task::Barrier(commands));
         self.hosts[replica].next_token += 1;
-        let (token, stream) = (Token(self.hosts[replica].next_token), self.watchers[watcher].streams);
+        let token = Token(self.hosts[replica].next_token);
+        let stream = self.watchers[watcher].streams;
         self.hub(replica).barriers.insert(token, (watcher, stream));
         let deadline = self.local(replica).plus(4 * self.plan.second);
         self.handle(replica, EngineEvent::Request { token, operation: Operation::Barrier, deadline })

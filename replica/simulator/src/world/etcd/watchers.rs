@@ -70,7 +70,8 @@ impl World {
     pub(super) fn receive_response(&mut self, watcher: usize) -> Result<(), Violation> {
         let response = self.read_stream(watcher);
         let pb::WatchResponse { watch_id: id, created, canceled, compact_revision, .. } = response;
-        let (revision, events) = (response.header.map_or(0, |header| header.revision), response.events.len());
+        let revision = response.header.map_or(0, |header| header.revision);
+        let events = response.events.len();
         let summary = match (created, canceled) {
             (true, _) => format_args!("created at revision {revision}"),
             (_, true) => format_args!("cancelled, compacted up to {compact_revision}"),
@@ -84,8 +85,8 @@ impl World {
             Some(watch) if created => return watch.on_created(revision),
             Some(watch) if canceled => {
                 checker.check_cancellation(&watch.request, compact_revision)?;
-                (watch.request.start_revision, watch.is_at_progress) =
-                    (self.random.pick(&[0, compact_revision]), false);
+                watch.request.start_revision = self.random.pick(&[0, compact_revision]);
+                watch.is_at_progress = false;
                 self.request_watch(watcher, id);
                 return Ok(());
             }
@@ -142,7 +143,8 @@ impl World {
     fn request_watch(&mut self, watcher: usize, id: i64) {
         let floor = self.etcd_checker().model.revision();
         let watch = self.watchers[watcher].watches.get_mut(&id).expect("the watcher has this watch");
-        (watch.is_created, watch.floor) = (false, floor);
+        watch.is_created = false;
+        watch.floor = floor;
         let request = watch.request.clone();
         self.trace.line(self.now, format_args!("w{watcher}/{id} watches from revision {}", request.start_revision));
         self.send_stream_command(watcher, StreamCommand::Create(request));

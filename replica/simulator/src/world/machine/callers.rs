@@ -25,7 +25,9 @@ impl World {
             return vec![Caller::ANONYMOUS];
         }
         let mut callers = vec![if script.has_named_caller() { self.named_caller() } else { Caller::ANONYMOUS }];
-        callers.extend(self.random.percent(10).then(|| self.named_caller()));
+        if self.random.percent(10) {
+            callers.push(self.named_caller());
+        }
         callers
     }
 

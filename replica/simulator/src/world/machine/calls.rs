@@ -59,7 +59,8 @@ impl World {
     pub(super) fn start_call(&mut self) {
         let next = self.random.around(self.machine_plan().call);
         self.schedule(next, WorkloadEvent::Call);
-        let (target, count) = (self.victim(), self.workload.keys);
+        let target = self.victim();
+        let count = self.workload.keys;
         let key = match self.random.below(10) {
             0..3 => {
                 let call = Call::Query(self.any_caller(), Query { steps: self.random.pick(&STEPS) });
@@ -82,19 +83,21 @@ impl World {
         // A machine that starts at the base feature level may not use events or timers.
         let MachinePlan { runs_code, has_applications, .. } = self.machine_plan();
         let name = TimerName(self.random.below(TimerName::COUNT.into()) as u8);
-        Script(Effects {
-            label: self.random.number(),
-            steps: self.random.pick(&STEPS),
-            events: if runs_code { self.random.below(4) as u8 } else { 0 },
-            timer: (runs_code && self.random.percent(50)).then(|| (name, self.random.pick(&DELAYS_MS))),
-            errand: (has_applications && self.random.percent(60)).then(|| self.random.pick(&Errand::ALL)),
-            fails: self.random.percent(20),
-        })
+        let label = self.random.number();
+        let steps = self.random.pick(&STEPS);
+        let events = if runs_code { self.random.below(4) as u8 } else { 0 };
+        let has_timer = runs_code && self.random.percent(50);
+        let timer = has_timer.then(|| (name, self.random.pick(&DELAYS_MS)));
+        let has_errand = has_applications && self.random.percent(60);
+        let errand = has_errand.then(|| self.random.pick(&Errand::ALL));
+        let fails = self.random.percent(20);
+        Script(Effects { label, steps, events, timer, errand, fails })
     }
 
     /// Takes the next step toward a program's activation. Every attempt uses the same chunks, so they do not conflict.
     pub(super) fn work_toward(&mut self, program: Program) {
-        let (target, expected_version) = (self.victim(), self.machine_checker().status().deployment.version);
+        let target = self.victim();
+        let expected_version = self.machine_checker().status().deployment.version;
         let mut delay = 0;
         if self.machine_checker().status().deployment.stored(program.id()).is_none() {
             for command in Command::upload(program.id(), &program.code(), 32) {
@@ -113,10 +116,11 @@ impl World {
         self.schedule(next, WorkloadEvent::Deploy);
         let deployment = &self.machine_checker().status().deployment;
         let held = [deployment.active, deployment.previous, deployment.staged.map(|staged| staged.upload)];
-        let (expected_version, target) = (deployment.version, self.victim());
-        let (id, delay) = match self.random.pick(&held).filter(|_| self.random.percent(60)) {
-            Some(code) => (code.id, 0),
-            None => self.upload(target),
+        let expected_version = deployment.version;
+        let target = self.victim();
+        let (id, delay) = match self.random.pick(&held) {
+            Some(code) if self.random.percent(60) => (code.id, 0),
+            _ => self.upload(target),
         };
         let limits = CodeLimits { steps: self.random.pick(&[1_000, 2_000]), ..CodeLimits::default() };
         self.send_call(delay, target, Command::ActivateCode { id, limits, expected_version }.into());
@@ -124,7 +128,8 @@ impl World {
 
     /// Sends the chunks of a program, but sometimes not the last one. Returns its id and the duration of the upload.
     fn upload(&mut self, target: usize) -> (CodeId, Micros) {
-        let (program, chunk_bytes) = (self.random.pick(&Program::ALL), self.random.pick(&[64, 100]));
+        let program = self.random.pick(&Program::ALL);
+        let chunk_bytes = self.random.pick(&[64, 100]);
         let mut chunks: Vec<Command> = Command::upload(program.id(), &program.code(), chunk_bytes).collect();
         if self.random.percent(20) {
             chunks.pop();
@@ -145,7 +150,8 @@ impl World {
                 return;
             }
             let pause = self.random.pick(&[1_000, self.plan.second / 2, 4 * self.plan.second]);
-            (delay, target) = (delay + self.random.below(pause), self.victim());
+            delay += self.random.below(pause);
+            target = self.victim();
         }
     }
 
@@ -162,7 +168,8 @@ impl World {
         }
         self.trace.line(self.now, format_args!("caller→{} {call}", slot(target)));
         let operation = call.operation();
-        let (deadline, host) = (self.local(target).plus(4 * self.plan.second), &mut self.hosts[target]);
+        let deadline = self.local(target).plus(4 * self.plan.second);
+        let host = &mut self.hosts[target];
         host.next_token += 1;
         let token = Token(host.next_token);
         host.runtime.calls.insert(token, (call, self.checkers.height()));
@@ -238,11 +245,14 @@ impl fmt::Display for Call {
             Call::Command(_, Command::Idempotent { key, .. }) => write!(f, "request with key {key:x}"),
             Call::Command(_, command) => command.fmt(f),
             Call::Control(_, Control::Answer(answers)) => {
-                write!(f, "answers to {:?}", Vec::from_iter(answers.iter().map(|it| it.key.id)))
+                write!(f, "answers to {:?}", Vec::from_iter(answers.iter().map(|answer| answer.key.id)))
             }
             Call::Control(_, Control::Report(reports)) => {
                 f.write_str("reports")?;
-                reports.iter().try_for_each(|it| write!(f, " {}#{} {:?}", it.key.id, it.attempt.number, it.event))
+                for report in reports {
+                    write!(f, " {}#{} {:?}", report.key.id, report.attempt.number, report.event)?;
+                }
+                Ok(())
             }
             Call::Control(_, control) => write!(f, "{control:?}"),
             Call::Fetch => f.write_str("fetch"),

@@ -37,11 +37,12 @@ impl World {
     /// Sends each message that is not on its way, reports the results, and asks for more messages.
     pub(super) fn work_as_old(&mut self, worker: usize) -> Result<(), Violation> {
         let Worker { old, pending, .. } = &self.workload.workers[worker];
-        let (mut unsent, mut answers) = (Vec::new(), Vec::new());
+        let mut unsent = Vec::new();
+        let mut answers = Vec::new();
         for (id, Delivery { message, result, .. }) in old.iter().flat_map(|old| &old.deliveries) {
             match result {
                 Some(result) => answers.push(message.answer(result.clone())),
-                None if pending.values().any(|it| matches!(it, Pending::OldAttempt(sent) if sent == id)) => {}
+                None if pending.values().any(|request| matches!(request, Pending::OldAttempt(sent) if sent == id)) => {}
                 None => unsent.push(message.clone()),
             }
         }

@@ -90,7 +90,8 @@ impl World {
             self.count_if(!refusal.headers.is_empty(), Kind::ProviderThrottled);
             return self.respond(exchange, refusal);
         }
-        let (plan, id) = (self.machine_plan().delivery, exchange.key.id);
+        let plan = self.machine_plan().delivery;
+        let id = exchange.key.id;
         // Providers prune their keys some time after the lifetime that they promise.
         let is_kept = |since: Micros| !plan.forgets_keys || self.now - since < plan.key_lifetime * 9 / 8;
         match self.workload.provider.0.get(&id).filter(|(since, _)| is_kept(*since)).cloned() {

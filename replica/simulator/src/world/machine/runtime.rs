@@ -138,8 +138,8 @@ impl World {
         let threads = if kind == BLOCKS { 1 } else { EngineOptions::default().read_threads };
         require!(*running <= threads, "queues are bounded", "{} starts more tasks than it has threads", slot(replica));
         // The built-in machine has tasks only once its state has spilled, and they take as long as the disk.
-        let ((low, high), slow_tasks) =
-            self.plan.machine.map_or((self.plan.disk, 0), |plan| (plan.task, plan.slow_tasks));
+        let (low, high) = self.plan.machine.map_or(self.plan.disk, |plan| plan.task);
+        let slow_tasks = self.plan.machine.map_or(0, |plan| plan.slow_tasks);
         let mut duration = self.random.between(low, high);
         if self.phase == Phase::Chaos && self.random.percent(slow_tasks) {
             duration += self.random.below(3 * self.plan.consensus.election) + self.outlast_partition(replica);
@@ -162,7 +162,8 @@ impl World {
         }
         self.trace.line(self.now, format_args!("{} is isolated during a task", slot(replica)));
         for other in (0..self.hosts.len()).filter(|other| *other != replica) {
-            (self.cut[replica][other], self.cut[other][replica]) = (true, true);
+            self.cut[replica][other] = true;
+            self.cut[other][replica] = true;
         }
         self.restore_links_later(self.now + 4 * self.plan.second);
         self.cut_until - self.now + 3 * SECOND
@@ -175,10 +176,14 @@ impl World {
         kind: usize,
         task: Task,
     ) -> Result<(), Violation> {
-        let (now, host) = (self.local(replica), &mut self.hosts[replica]);
-        let (State::Up { engine, .. }, true) = (&mut host.state, host.process == process) else {
-            self.counters.add(Kind::CrashInTask);
-            return Ok(());
+        let now = self.local(replica);
+        let host = &mut self.hosts[replica];
+        let engine = match &mut host.state {
+            State::Up { engine, .. } if host.process == process => engine,
+            _ => {
+                self.counters.add(Kind::CrashInTask);
+                return Ok(());
+            }
         };
         self.trace.line(self.now, format_args!("{} finishes a task", slot(replica)));
         self.counters.add(Kind::Task);

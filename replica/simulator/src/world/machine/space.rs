@@ -17,7 +17,8 @@ impl World {
     pub(super) fn squeeze(&mut self) {
         let next = self.random.around(self.plan.second);
         self.schedule(next, WorkloadEvent::Squeeze);
-        let (target, size) = (self.victim(), self.machine_checker().state_bytes());
+        let target = self.victim();
+        let size = self.machine_checker().state_bytes();
         match self.random.below(8) {
             0..5 => {
                 let bytes = NonZeroU64::new(self.random.pick(&[0, 0, 1, size, size + 300]));
@@ -47,7 +48,7 @@ impl World {
             return Ok(());
         }
         let low = self.workload.low_disk.filter(|(only, _)| only.is_none_or(|only| only == replica));
-        let low = low.filter(|_| self.phase == Phase::Chaos);
+        let low = if self.phase == Phase::Chaos { low } else { None };
         let resources = Resources {
             memory_bytes: Some(AMPLE_BYTES),
             disk_total_bytes: AMPLE_BYTES,

@@ -20,15 +20,16 @@ impl World {
         let next = self.random.around(2 * self.plan.second);
         self.schedule(next, WorkloadEvent::Watch { watcher });
         self.workload.watchers[watcher].follows = None;
-        let (delay, target) = (self.random.below(next / 2), self.victim());
+        let delay = self.random.below(next / 2);
+        let target = self.victim();
         self.schedule(delay, WorkloadEvent::Arrive { target, call: Call::Barrier(watcher) });
     }
 
     /// Resumes a watcher on the replica that has answered its barrier.
     pub(super) fn attach_watcher(&mut self, watcher: usize, replica: usize, floor: Height) -> Result<(), Violation> {
         let host = &self.hosts[replica];
-        let (shown, known) =
-            (host.runtime.view.status().last_event, self.machine_checker().status_at(floor).last_event);
+        let shown = host.runtime.view.status().last_event;
+        let known = self.machine_checker().status_at(floor).last_event;
         require!(
             shown >= known,
             "linearizable",
@@ -42,7 +43,8 @@ impl World {
 
     /// Sends the new events in a replica's view to the watchers that follow it.
     pub(super) fn notify_watchers(&mut self, replica: usize) -> Result<(), Violation> {
-        let (view, process) = (self.hosts[replica].runtime.view.clone(), self.hosts[replica].process);
+        let view = self.hosts[replica].runtime.view.clone();
+        let process = self.hosts[replica].process;
         for number in 0..WATCHERS {
             let Watcher { mut after, follows } = self.workload.watchers[number];
             if follows != Some((replica, process)) {
@@ -56,7 +58,8 @@ impl World {
                 require!(after < compacted, "events have no gap or duplicate", "the events after {after} are withheld");
                 self.counters.add(Kind::WatchCompacted);
                 let Ok(rest) = events_after(compacted) else { continue };
-                (after, events) = (compacted, rest);
+                after = compacted;
+                events = rest;
             }
             for event in events.into_iter().flatten() {
                 self.machine_checker().check_event(after, &event)?;

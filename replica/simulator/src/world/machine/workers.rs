@@ -111,7 +111,10 @@ impl World {
             return self.work_as_old(worker);
         }
         if self.workload.workers[worker].queues.is_empty() {
-            let queues = DESTINATIONS.map(|it| Queue::new(self.policy(it), self.random.number(), self.worker_time()));
+            let queues = DESTINATIONS.map(|destination| {
+                let policy = self.policy(destination);
+                Queue::new(policy, self.random.number(), self.worker_time())
+            });
             self.workload.workers[worker].queues = queues.into();
         }
         self.workload.workers[worker].queues.iter_mut().for_each(Queue::wake);
@@ -119,7 +122,8 @@ impl World {
     }
 
     fn policy(&self, destination: &str) -> Policy {
-        let (plan, is_lockstep) = (self.machine_plan().delivery, destination == ITSELF);
+        let plan = self.machine_plan().delivery;
+        let is_lockstep = destination == ITSELF;
         Policy {
             concurrency: plan.concurrency,
             timeout: duration(TIMEOUT),
@@ -149,15 +153,18 @@ impl World {
             while let Some(next) = self.queue(worker, index).next_attempt(now) {
                 match next {
                     Next::Send(attempt) => {
-                        let (message, timeout) = (attempt.message.clone(), attempt.timeout.as_micros() as u64 / SPEED);
+                        let message = attempt.message.clone();
+                        let timeout = attempt.timeout.as_micros() as u64 / SPEED;
                         let (_, permit) = self.workload.workers[worker].permits[&message.key.id];
                         self.send_message(worker, Pending::Attempt(index, attempt.into()), &message, permit, timeout)?;
                     }
                     Next::Skipped(_, verdict) => self.count_verdict(&verdict),
                 }
             }
-            let is_batch =
-                |it: &Pending| matches!(it, Pending::Reports(of, _) | Pending::Answers(of, _) if *of == index);
+            let is_batch = |request: &Pending| match request {
+                Pending::Reports(queue, _) | Pending::Answers(queue, _) => *queue == index,
+                _ => false,
+            };
             if !self.workload.workers[worker].pending.values().any(is_batch)
                 && let Some(batch) = self.queue(worker, index).next_batch(true, now)
             {
@@ -166,9 +173,13 @@ impl World {
             self.queue(worker, index).check();
         }
         let Worker { queues, pending, .. } = &mut self.workload.workers[worker];
-        if !pending.values().any(|it| matches!(it, Pending::Page(_))) {
-            let fetches = queues.iter_mut().enumerate().filter_map(|(index, it)| Some((index, it.next_fetch(now)?)));
-            let fetches: Vec<_> = fetches.collect();
+        if !pending.values().any(|request| matches!(request, Pending::Page(_))) {
+            let mut fetches = Vec::new();
+            for (index, queue) in queues.iter_mut().enumerate() {
+                if let Some(fetch) = queue.next_fetch(now) {
+                    fetches.push((index, fetch));
+                }
+            }
             if !fetches.is_empty() {
                 self.call_service(worker, Pending::Page(fetches), Call::Fetch, self.plan.second);
             }
@@ -190,10 +201,12 @@ impl World {
                 *ms = (u64::from(*ms) * (1_000 + self.plan.drift)).div_ceil(1_000 * SPEED) as u32;
             }
             let attempt::Event::Begin { .. } = report.event else { continue };
-            let (id, permits) = (report.key.id, &mut self.workload.workers[worker].permits);
+            let id = report.key.id;
+            let permits = &mut self.workload.workers[worker].permits;
             if permits.get(&id).is_none_or(|(asked, permit)| *asked != report.attempt || *permit == Permit::Remembered)
             {
-                let (asked_at, was_stopped) = (self.checkers.height(), self.workload.books.is_stopped(id));
+                let asked_at = self.checkers.height();
+                let was_stopped = self.workload.books.is_stopped(id);
                 permits.insert(id, (report.attempt, Permit::Granted { asked_at, was_stopped }));
             }
         }
@@ -235,15 +248,19 @@ impl World {
 
     pub(super) fn call_service(&mut self, worker: usize, pending: Pending, call: Call, timeout: Micros) {
         let known = self.workload.workers[worker].target;
-        let target =
-            known.filter(|it| matches!(self.hosts[*it].state, State::Up { .. })).unwrap_or_else(|| self.victim());
+        let target = match known {
+            Some(replica) if matches!(self.hosts[replica].state, State::Up { .. }) => replica,
+            _ => self.victim(),
+        };
         self.workload.workers[worker].target = Some(target);
-        let (reply_to, is_read) = (self.await_reply(worker, pending), matches!(call, Call::Fetch));
+        let reply_to = self.await_reply(worker, pending);
+        let is_read = matches!(call, Call::Fetch);
         let is_message = matches!(call, Call::Command(..));
         let call = Call::OfWorker(reply_to, Box::new(call));
         if is_message && self.phase == Phase::Chaos {
             // This copy may arrive after the next message of its lane.
-            let (delay, target) = (self.random.below(8 * self.plan.second), self.victim());
+            let delay = self.random.below(8 * self.plan.second);
+            let target = self.victim();
             self.schedule(delay, WorkloadEvent::Arrive { target, call: call.clone() });
         }
         match self.phase == Phase::Chaos && !is_read {
@@ -255,7 +272,8 @@ impl World {
 
     /// Takes a replica's answer to a worker's call. The first answer to any copy of the call counts.
     pub(super) fn answer_worker(&mut self, to: ReplyTo, replica: usize, answer: &Answer) -> Result<(), Violation> {
-        let (worker, now) = (to.worker, self.worker_time());
+        let worker = to.worker;
+        let now = self.worker_time();
         if matches!(answer, Answer::Refused(_)) {
             return Ok(());
         }
@@ -265,7 +283,7 @@ impl World {
             (Pending::OldPage, _) => self.take_old_page(worker, replica),
             (Pending::OldAnswers(ids), Answer::Outcome(outcome)) => self.settle_old_answers(worker, &ids, outcome),
             (Pending::Reports(index, batch), Answer::Outcome(LogOutcome::Replied { reply })) => {
-                let replies = Reader::decode(reply.clone(), |it| it.list(usize::MAX, "replies", Reply::read));
+                let replies = Reader::decode(reply.clone(), |reader| reader.list(usize::MAX, "replies", Reply::read));
                 let mut replies = replies.expect("the reply matches the model's");
                 for reply in &mut replies {
                     if let Reply::Granted { uncertain_for_ms: Some(age), .. } = reply {
@@ -299,7 +317,8 @@ impl World {
         for report in batch.reports().iter().filter(|report| matches!(report.event, attempt::Event::Begin { .. })) {
             self.workload.workers[worker].permits.insert(report.key.id, (report.attempt, Permit::Remembered));
         }
-        let (settled, now) = (settled.iter().map(|byte| *byte == 1).collect(), self.worker_time());
+        let settled = settled.iter().map(|byte| *byte == 1).collect();
+        let now = self.worker_time();
         let replies = Replies::Unrecorded(settled, scaled(self.true_time()));
         self.queue(worker, index).reported(batch, replies, now);
     }
@@ -309,9 +328,14 @@ impl World {
             |(index, fetch): &(usize, Fetch)| Cursor::new(DESTINATIONS[*index], fetch.after, fetch.limit as u32);
         let cursors = Vec::from_iter(fetches.iter().map(cursor));
         let Ok(page) = try_reading(|| self.hosts[replica].runtime.view.fetch(&cursors)) else { return };
-        let (now, Worker { queues, generation, .. }) = (self.worker_time(), &mut self.workload.workers[worker]);
-        if std::mem::replace(generation, page.generation) != page.generation {
-            return queues.iter_mut().for_each(|queue| queue.rescan(now));
+        let now = self.worker_time();
+        let Worker { queues, generation, .. } = &mut self.workload.workers[worker];
+        if *generation != page.generation {
+            *generation = page.generation;
+            for queue in queues {
+                queue.rescan(now);
+            }
+            return;
         }
         for (index, fetch) in fetches {
             let own = page.messages.iter().filter(|(message, _)| message.destination == DESTINATIONS[index]);
@@ -343,11 +367,14 @@ impl World {
             }
             Pending::Attempt(index, attempt) => {
                 let outcome = match sight {
-                    Sight::Response(it) => Outcome::of(it, &self.policy(DESTINATIONS[index]), SystemTime::UNIX_EPOCH),
+                    Sight::Response(response) => {
+                        Outcome::of(response, &self.policy(DESTINATIONS[index]), SystemTime::UNIX_EPOCH)
+                    }
                     Sight::Unreachable => Outcome::Retry(Setback::new("connection refused", false)),
                     Sight::Silence => Outcome::Retry(Setback::new("no response", true)),
                 };
-                let (id, jitter) = (attempt.message.key.id, self.random.below(100) as f64 / 100.0);
+                let id = attempt.message.key.id;
+                let jitter = self.random.below(100) as f64 / 100.0;
                 let verdict = self.queue(worker, index).finish(*attempt, outcome, now, jitter);
                 self.trace.line(self.now, format_args!("worker {worker} ends an attempt at {id}: {verdict:?}"));
                 self.count_verdict(&verdict);
