@@ -1,6 +1,6 @@
 //! The limit on client connections.
 //!
-//! A connection that arrives at the limit gets a spare seat, on which it can make admin calls and health checks. It
+//! A connection that arrives at the limit gets a spare permit, on which it can make admin calls and health checks. It
 //! becomes a regular connection if one has closed by the time of its first other call.
 
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,16 +11,16 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
 
 use crate::client_limits::ClientLimits;
-use crate::listen::{Seat, Seats};
+use crate::listen::{ConnectionPermit, PermitPool};
 
 /// The shortest interval between two warnings.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The regular connections of the client port. Their seats are pinned, unless they come from [`Self::seats`].
+/// The regular connections of the client port. Their permits are pinned, unless they come from [`Self::pool`].
 pub struct ConnectionLimit {
     limit: usize,
     source: ConnectionLimitSource,
-    permits: Arc<Semaphore>,
+    semaphore: Arc<Semaphore>,
     refusals: Mutex<Refusals>,
     metric: Counter,
 }
@@ -45,34 +45,40 @@ impl ConnectionLimit {
 
     fn of(limit: usize, source: ConnectionLimitSource, metric: Counter) -> Self {
         let limit = limit.min(Semaphore::MAX_PERMITS);
-        ConnectionLimit { limit, source, permits: Arc::new(Semaphore::new(limit)), refusals: Mutex::default(), metric }
+        ConnectionLimit {
+            limit,
+            source,
+            semaphore: Arc::new(Semaphore::new(limit)),
+            refusals: Mutex::default(),
+            metric,
+        }
     }
 
-    /// Returns all seats under the limit, for a port that displaces connections instead of calling [`Self::admit`].
-    pub fn seats(&self) -> Seats {
-        Seats::of(Arc::clone(&self.permits), self.metric.clone())
+    /// Returns all permits under the limit, for a port that displaces connections instead of calling [`Self::admit`].
+    pub fn pool(&self) -> PermitPool {
+        PermitPool::with_semaphore(Arc::clone(&self.semaphore), self.metric.clone())
     }
 
-    /// Returns a seat for a new connection, or records that the limit is reached.
-    pub fn admit(&self) -> Option<Arc<Seat>> {
-        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
+    /// Returns a permit for a new connection, or records that the limit is reached.
+    pub fn admit(&self) -> Option<Arc<ConnectionPermit>> {
+        let Ok(acquired) = Arc::clone(&self.semaphore).try_acquire_owned() else {
             self.record_refusal();
             return None;
         };
-        let seat = Seat::new(permit);
-        seat.pin();
-        Some(seat)
+        let permit = ConnectionPermit::new(acquired);
+        permit.pin();
+        Some(permit)
     }
 
     /// Makes a connection a regular one if the limit allows it. Returns whether it is one.
-    pub fn promote(&self, seat: &Seat) -> bool {
-        if !seat.is_pinned()
-            && let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned()
+    pub fn promote(&self, permit: &ConnectionPermit) -> bool {
+        if !permit.is_pinned()
+            && let Ok(acquired) = Arc::clone(&self.semaphore).try_acquire_owned()
         {
-            seat.hold(Some(permit));
-            seat.pin();
+            permit.replace(acquired);
+            permit.pin();
         }
-        seat.is_pinned()
+        permit.is_pinned()
     }
 
     /// Returns the maximum number of regular connections.
@@ -82,7 +88,7 @@ impl ConnectionLimit {
 
     /// Returns the number of regular connections.
     pub fn open(&self) -> usize {
-        self.limit - self.permits.available_permits()
+        self.limit - self.semaphore.available_permits()
     }
 
     /// Returns whether a further connection would exceed the limit.

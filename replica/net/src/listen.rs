@@ -18,7 +18,7 @@ use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::Connected;
 
-pub use lockstep_telemetry::{Seat, Seats, accept};
+pub use lockstep_telemetry::{ConnectionPermit, PermitPool, accept};
 
 use crate::transport::Certified;
 
@@ -36,19 +36,19 @@ const YIELD_BYTES: usize = 64 << 10;
 /// The size of a read whose [`ReadLimit`] is at most this.
 pub const SHORT_READ_BYTES: usize = 1 << 10;
 
-/// Returns the stream of the connections that get a seat.
-pub fn connections(listener: TcpListener, seats: Seats) -> impl Stream<Item = io::Result<Connection>> {
-    futures::stream::unfold((listener, seats), |(listener, mut seats)| async move {
+/// Returns the stream of the connections that get a permit.
+pub fn connections(listener: TcpListener, permits: PermitPool) -> impl Stream<Item = io::Result<Connection>> {
+    futures::stream::unfold((listener, permits), |(listener, mut permits)| async move {
         loop {
             let (stream, address) = accept(&listener).await;
-            if let Some(seat) = seats.take().await {
-                return Some((Ok(Connection::new(stream, address, seat)), (listener, seats)));
+            if let Some(permit) = permits.take().await {
+                return Some((Ok(Connection::new(stream, address, permit)), (listener, permits)));
             }
         }
     })
 }
 
-/// An accepted connection. It keeps its seat until it is dropped.
+/// An accepted connection. It keeps its permit until it is dropped.
 pub struct Connection {
     stream: TcpStream,
     caller: Caller,
@@ -71,7 +71,7 @@ pub struct Caller {
     /// The address of the other end.
     pub address: SocketAddr,
     /// The connection's place under its port's limit.
-    pub seat: Arc<Seat>,
+    pub permit: Arc<ConnectionPermit>,
     /// The key that the caller has proved to the [transport](crate::transport).
     pub key: Option<PublicKey>,
     /// The identity in the caller's certificate. `None` if the caller presented none, as in plaintext.
@@ -109,15 +109,15 @@ impl Received {
 }
 
 impl Connection {
-    /// Wraps an accepted socket that has got a seat.
-    pub fn new(stream: TcpStream, address: SocketAddr, seat: Arc<Seat>) -> Self {
+    /// Wraps an accepted socket that has got a permit.
+    pub fn new(stream: TcpStream, address: SocketAddr, permit: Arc<ConnectionPermit>) -> Self {
         // Otherwise Nagle's algorithm may hold a small frame until the previous one is acknowledged.
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "failed to set TCP_NODELAY");
         }
         // A dual-stack socket reports an IPv4 caller in IPv6 notation.
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-        let caller = Caller { address, seat, key: None, identity: None };
+        let caller = Caller { address, permit, key: None, identity: None };
         Connection {
             stream,
             caller,
@@ -169,8 +169,8 @@ impl Connection {
         self.has_blocked_too_long = Box::new(is_too_long);
     }
 
-    fn check_seat(&self, cx: &Context<'_>) -> io::Result<()> {
-        if self.caller.seat.is_displaced(cx) {
+    fn check_permit(&self, cx: &Context<'_>) -> io::Result<()> {
+        if self.caller.permit.is_displaced(cx) {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "displaced by a newer connection"));
         }
         Ok(())
@@ -182,7 +182,7 @@ impl Connection {
             self.blocked = None;
             return written;
         }
-        self.check_seat(cx)?;
+        self.check_permit(cx)?;
         let (check, waited) = self.blocked.get_or_insert_with(|| (Box::pin(sleep(BLOCKED_INTERVAL)), Duration::ZERO));
         loop {
             ready!(check.as_mut().poll(cx));
@@ -230,7 +230,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.caller.seat.hold(None);
+        self.caller.permit.release();
     }
 }
 
@@ -244,7 +244,7 @@ impl Connected for Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.check_seat(cx)?;
+        self.check_permit(cx)?;
         if !self.peeked.is_empty() {
             let count = self.peeked.len().min(buf.remaining());
             buf.put_slice(&self.peeked.split_to(count));
@@ -309,8 +309,8 @@ mod tests {
     async fn connection_that_is_not_read_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let seats = Seats::new(1, Counter::default());
-        let mut connection = pin!(connections(listener, seats)).next().await.unwrap().unwrap();
+        let permits = PermitPool::new(1, Counter::default());
+        let mut connection = pin!(connections(listener, permits)).next().await.unwrap().unwrap();
         tokio::time::pause();
         let error = tokio::io::copy(&mut tokio::io::repeat(0), &mut connection).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
@@ -323,8 +323,8 @@ mod tests {
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let listener = socket.listen(1).unwrap();
         let mut sender = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let seats = Seats::new(1, Counter::default());
-        let mut connection = pin!(connections(listener, seats)).next().await.unwrap().unwrap();
+        let permits = PermitPool::new(1, Counter::default());
+        let mut connection = pin!(connections(listener, permits)).next().await.unwrap().unwrap();
         let mut bytes = vec![0; YIELD_BYTES + 1];
         sender.write_all(&bytes).await.unwrap();
         while connection.stream.peek(&mut bytes).await.unwrap() < bytes.len() {

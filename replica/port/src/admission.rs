@@ -2,7 +2,7 @@
 //!
 //! | Port | A new connection at the limit |
 //! |---|---|
-//! | A replica's client port | Gets a spare seat, for admin calls and health checks |
+//! | A replica's client port | Gets a spare permit, for admin calls and health checks |
 //! | A replica's web port | Is closed |
 //! | A gateway's client port | Displaces the oldest |
 //! | A gateway's web port | Displaces the oldest that has made no request |
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use lockstep_replica_ingress::backend::Backend;
 use lockstep_replica_net::budget::Account;
-use lockstep_replica_net::listen::{Seat, Seats, WRITE_TIMEOUT};
+use lockstep_replica_net::listen::{ConnectionPermit, PermitPool, WRITE_TIMEOUT};
 use prometheus_client::metrics::counter::Counter;
 
 use crate::{Audience, Router, Target};
@@ -32,21 +32,25 @@ impl Router {
         }
     }
 
-    /// Returns the seats whose connections a new one can displace.
-    pub(crate) fn displaceable_seats(&self) -> Seats {
+    /// Returns the permits whose connections a new one can displace.
+    pub(crate) fn displaceable_permits(&self) -> PermitPool {
         match &self.backend {
             // `ConnectionLimit` has already counted the connections that come here.
-            Backend::Replica(ingress) => Seats::new(ingress.limits.spare_connections, Counter::default()),
-            Backend::Gateway(_) => self.capacity.connections.seats(),
+            Backend::Replica(ingress) => PermitPool::new(ingress.limits.spare_connections, Counter::default()),
+            Backend::Gateway(_) => self.capacity.connections.pool(),
         }
     }
 
-    /// Returns the seat of a new connection, or `None` if the port closes it. The port has `open` others.
-    pub(crate) async fn seat(&self, displaceable: &mut Seats, open: usize) -> Option<Arc<Seat>> {
+    /// Returns the permit of a new connection, or `None` if the port closes it. The port has `open` others.
+    pub(crate) async fn take_permit(
+        &self,
+        displaceable: &mut PermitPool,
+        open: usize,
+    ) -> Option<Arc<ConnectionPermit>> {
         let connections = &self.capacity.connections;
         match (&self.backend, self.audience) {
             (Backend::Replica(_), Audience::Clients) => match connections.admit() {
-                Some(seat) => Some(seat),
+                Some(permit) => Some(permit),
                 None => displaceable.take().await,
             },
             (Backend::Replica(ingress), Audience::Web) if open >= self.connections_max() => {
@@ -58,14 +62,14 @@ impl Router {
         }
     }
 
-    /// Returns whether to serve a request on this seat, and pins the seat if the request earns that.
+    /// Returns whether to serve a request, and pins its connection's permit if the request earns that.
     #[inline]
-    pub(crate) fn admit(&self, seat: &Seat, target: Target) -> bool {
+    pub(crate) fn admit(&self, permit: &ConnectionPermit, target: Target) -> bool {
         match (&self.backend, self.audience) {
-            (Backend::Replica(_), _) => target.is_for_operators() || self.capacity.connections.promote(seat),
+            (Backend::Replica(_), _) => target.is_for_operators() || self.capacity.connections.promote(permit),
             (Backend::Gateway(_), Audience::Clients) => true,
             (Backend::Gateway(_), Audience::Web) => {
-                seat.pin();
+                permit.pin();
                 true
             }
         }
@@ -87,8 +91,8 @@ impl Router {
         self.capacity.gives_up_on(account, waited)
     }
 
-    /// Returns whether the port speaks HTTP/2. On a gateway's web port, such a connection could keep its pinned seat by
-    /// answering pings alone.
+    /// Returns whether the port speaks HTTP/2. On a gateway's web port, such a connection could keep its pinned permit
+    /// by answering pings alone.
     pub(crate) fn speaks_http2(&self) -> bool {
         !self.is_web_port_of_gateway()
     }

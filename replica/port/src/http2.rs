@@ -20,7 +20,7 @@ use lockstep_replica_ingress::replica::Stage;
 use lockstep_replica_net::budget::{Account, Charge, Exhausted, Pool};
 use lockstep_replica_net::capacity::Capacity;
 use lockstep_replica_net::listen::{
-    Caller, Connection, PREFACE_BYTES, PREFACE_TIMEOUT, ReadLimit, SHORT_READ_BYTES, Seat,
+    Caller, Connection, ConnectionPermit, PREFACE_BYTES, PREFACE_TIMEOUT, ReadLimit, SHORT_READ_BYTES,
 };
 use lockstep_replica_net::transport::{CertificateLease, Certified, LeaseState, Secured};
 use tokio::io::AsyncReadExt;
@@ -78,7 +78,7 @@ pub(super) async fn serve(
     account: Account,
 ) -> Result<(), h2::Error> {
     let capacity = &*router.capacity;
-    let Caller { seat, identity, .. } = connection.connect_info();
+    let Caller { permit, identity, .. } = connection.connect_info();
     let lease = connection.lease().cloned();
 
     // Nothing resets the limit during the handshake, and the preface may arrive in a TLS record of the largest size.
@@ -105,7 +105,7 @@ pub(super) async fn serve(
         h2,
         cork,
         router,
-        seat,
+        permit,
         identity,
         lease,
         read_limit,
@@ -221,7 +221,7 @@ struct Server {
     h2: h2::server::Connection<Corked<Secured<Connection>>, Chunk>,
     cork: Arc<Cork>,
     router: Arc<Router>,
-    seat: Arc<Seat>,
+    permit: Arc<ConnectionPermit>,
     identity: Option<Arc<Certified>>,
     lease: Option<CertificateLease>,
     read_limit: ReadLimit,
@@ -399,7 +399,7 @@ impl Server {
         let target = self.router.target(&request);
         let is_grpc = !matches!(target, Target::Http { .. });
         self.stream_limit.count_arrival(is_grpc);
-        if !self.router.admit(&self.seat, target) {
+        if !self.router.admit(&self.permit, target) {
             refuse(sender, target, Status::unavailable(self.router.capacity.connections.refusal()));
             // The client's next connection may reach another replica.
             self.h2.graceful_shutdown();

@@ -115,7 +115,7 @@ mod tests {
     use std::pin::pin;
 
     use futures::StreamExt;
-    use lockstep_replica_net::listen::{Seats, connections};
+    use lockstep_replica_net::listen::{PermitPool, connections};
     use prometheus_client::metrics::counter::Counter;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
@@ -145,7 +145,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let mut connection =
-            pin!(connections(listener, Seats::new(1, Counter::default()))).next().await.unwrap().unwrap();
+            pin!(connections(listener, PermitPool::new(1, Counter::default()))).next().await.unwrap().unwrap();
         let timeout = IdleTimer { received: connection.received(), is_crowded: Arc::new(|| false) }.timeout(GRACE);
         client.write_all(b"G").await.unwrap();
         connection.read_u8().await.unwrap();

@@ -87,7 +87,7 @@ pub fn start(router: Router, tls: Option<Arc<Tls>>, listener: TcpListener) -> Jo
 
 async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener) {
     let mut connections = JoinSet::new();
-    let mut displaceable = router.displaceable_seats();
+    let mut displaceable = router.displaceable_permits();
     let places = Places::among(router.connections_max());
     let mut draining = pin!(router.backend.reached(Stage::Draining));
     loop {
@@ -98,8 +98,8 @@ async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener
         };
         // The tasks that have ended must not count as open connections.
         while connections.try_join_next().is_some() {}
-        if let Some(seat) = router.seat(&mut displaceable, connections.len()).await {
-            let connection = Connection::new(stream, address, seat).with_deferred_preface_timeout();
+        if let Some(permit) = router.take_permit(&mut displaceable, connections.len()).await {
+            let connection = Connection::new(stream, address, permit).with_deferred_preface_timeout();
             connections.spawn(serve_connection(Arc::clone(&router), tls.clone(), places.clone(), connection));
         }
     }
@@ -188,7 +188,7 @@ async fn serve_http1(
     let caller = connection.connect_info();
     let lease = connection.lease().cloned();
     // The future of each request takes over what it uses, so it gets references.
-    let seat = &caller.seat;
+    let permit = &caller.permit;
     let identity = caller.identity.as_ref();
     let account = &account;
     let lease = lease.as_ref();
@@ -196,7 +196,7 @@ async fn serve_http1(
     let service = service_fn(|mut request: Request<hyper::body::Incoming>| async move {
         router.attach_access(identity, &mut request);
         let target = router.target(&request);
-        let place = if router.admit(seat, target) {
+        let place = if router.admit(permit, target) {
             places.admit(Lifetime::of(target, &request), &mut request).map_err(|NoPlace| NO_ROOM.to_owned())
         } else {
             Err(router.capacity.connections.refusal())

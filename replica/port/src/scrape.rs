@@ -10,7 +10,7 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use lockstep_replica_ingress::Ingress;
 use lockstep_replica_ingress::replica::Stage;
-use lockstep_replica_net::listen::{self, Seats};
+use lockstep_replica_net::listen::{self, PermitPool};
 use tokio::net::TcpListener;
 use tonic::service::Routes;
 use tonic::transport::Server;
@@ -22,11 +22,11 @@ const CALLS_MAX: u32 = 8;
 
 /// Starts a task that serves these routes until the replica stops.
 pub fn start(ingress: &Ingress, routes: Routes, listener: TcpListener) {
-    let seats = Seats::new(ingress.limits.metrics_connections, ingress.metrics.refused_connections.clone());
+    let permits = PermitPool::new(ingress.limits.metrics_connections, ingress.metrics.refused_connections.clone());
     let stopped = ingress.reached(Stage::Stopped);
     tokio::spawn(async move {
         let server = Server::builder().accept_http1(true).max_concurrent_streams(CALLS_MAX).add_routes(routes);
-        if let Err(error) = server.serve_with_incoming_shutdown(listen::connections(listener, seats), stopped).await {
+        if let Err(error) = server.serve_with_incoming_shutdown(listen::connections(listener, permits), stopped).await {
             tracing::error!(%error, "metrics server failed");
         }
     });

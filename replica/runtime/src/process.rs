@@ -252,7 +252,7 @@ impl Process {
         }
         let addresses = Addresses { client, peer: self.args.advertise_peer.clone().unwrap_or_default() };
         if let (Some(tls), MachineKind::Etcd) = (&self.tls, kind) {
-            tls.admit_etcd_clients(self.args.etcd_guests());
+            tls.admit_etcd_clients(self.args.anonymous_etcd_clients());
         }
 
         let (machine, wasm) = machine::create(&genesis, &self.args, &self.metrics)?;

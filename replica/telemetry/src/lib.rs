@@ -5,16 +5,16 @@
 //! |---|---|
 //! | `declare`, `process` | The declaration of metrics, and the resource usage of the process |
 //! | `page` | The golden-file check for a page of metrics |
-//! | `listen`, `seats` | Opening a port, accepting its connections, and limiting their number |
+//! | `listen`, `permits` | Opening a port, accepting its connections, and limiting their number |
 //! | `small_server` | The HTTP/1 server for small pages |
 //! | `server` | The metrics and probes of the operator and the delivery worker |
 
 mod declare;
 mod listen;
 mod page;
+mod permits;
 #[cfg(target_os = "linux")]
 mod process;
-mod seats;
 mod server;
 mod small_server;
 
@@ -25,7 +25,7 @@ use prometheus_client::registry::Registry;
 pub use declare::{Labels, Rows, seconds, signed, unexported};
 pub use listen::{accept, listen};
 pub use page::assert_matches_golden;
-pub use seats::{Seat, Seats};
+pub use permits::{ConnectionPermit, PermitPool};
 pub use server::{Readiness, Server};
 pub use small_server::SmallServer;
 

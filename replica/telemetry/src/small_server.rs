@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::{Seat, Seats, accept};
+use crate::{ConnectionPermit, PermitPool, accept};
 
 /// The time for which a new connection is not displaced, so that the requests of a burst do not end each other. It is
 /// short, because a probe may have a full listen backlog ahead of it.
@@ -47,17 +47,18 @@ impl SmallServer {
         SmallServer { lifetime: Some(lifetime), ..self }
     }
 
-    /// Serves requests until the future is dropped. `respond` may [pin](Seat::pin) the seat of a caller that it trusts.
+    /// Serves requests until the future is dropped. `respond` may [pin](ConnectionPermit::pin) the permit of a caller
+    /// that it trusts.
     pub async fn serve<F, B>(
         self,
         listener: TcpListener,
-        respond: impl Fn(Request<Incoming>, Arc<Seat>) -> F + Clone + Send + 'static,
+        respond: impl Fn(Request<Incoming>, Arc<ConnectionPermit>) -> F + Clone + Send + 'static,
     ) -> Infallible
     where
         F: Future<Output = http::Result<Response<B>>> + Send + 'static,
         B: Body<Data: Send, Error: Error + Send + Sync> + Send + 'static,
     {
-        let mut seats = Seats::new(self.connections_max, Counter::default());
+        let mut permits = PermitPool::new(self.connections_max, Counter::default());
         let mut connections = JoinSet::new();
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).keep_alive(self.lifetime.is_none());
@@ -65,20 +66,20 @@ impl SmallServer {
             let (stream, _) = accept(&listener).await;
             // The set keeps the result of each finished task until it is taken.
             while connections.try_join_next().is_some() {}
-            let Some(seat) = seats.take().await else { continue };
+            let Some(permit) = permits.take().await else { continue };
 
             let respond = respond.clone();
-            let own_seat = Arc::clone(&seat);
-            let service = service_fn(move |request| respond(request, Arc::clone(&own_seat)));
+            let own_permit = Arc::clone(&permit);
+            let service = service_fn(move |request| respond(request, Arc::clone(&own_permit)));
             let connection = builder.serve_connection(TokioIo::new(stream), service);
             connections.spawn(async move {
                 tokio::select! {
                     // An error means that the client has gone, or does not speak HTTP.
                     _ = connection => {}
                     () = self.expired() => {}
-                    () = self.displaced(&seat) => {}
+                    () = self.displaced(&permit) => {}
                 }
-                seat.hold(None);
+                permit.release();
             });
         }
     }
@@ -90,9 +91,9 @@ impl SmallServer {
         }
     }
 
-    async fn displaced(self, seat: &Seat) {
+    async fn displaced(self, permit: &ConnectionPermit) {
         sleep(self.grace).await;
-        poll_fn(|cx| if seat.is_displaced(cx) { Poll::Ready(()) } else { Poll::Pending }).await;
+        poll_fn(|cx| if permit.is_displaced(cx) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 }
 
@@ -111,9 +112,9 @@ mod tests {
     async fn start(connections_max: usize) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(SmallServer::new(connections_max).serve(listener, |request, seat| {
+        tokio::spawn(SmallServer::new(connections_max).serve(listener, |request, permit| {
             if request.uri() == "/pin" {
-                seat.pin();
+                permit.pin();
             }
             ready(Ok(Response::new("$".to_owned())))
         }));

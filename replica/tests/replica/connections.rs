@@ -71,7 +71,7 @@ async fn replica_at_its_limit_serves_probes_and_sends_clients_elsewhere() {
     let mut service = start(3, |replica| replica.option("--max-connections=8")).await;
     let leader = service.leader().await;
     let replica = &service.replicas[leader];
-    // Connections from the bootstrap may close later and free their seats.
+    // Connections from the bootstrap may close later and free their permits.
     eventually("only this call is connected", || async { (connections(replica).await.open == 1).then_some(()) }).await;
     let held = idle_connections(PREFACE, replica.client_address(), 100).await;
     let mut kv = replica.kv();
@@ -96,7 +96,7 @@ async fn replica_at_its_limit_serves_probes_and_sends_clients_elsewhere() {
     client.kv().put("other", "value").await.expect("a follower forwards the write");
 
     drop(held);
-    eventually("seats are free", || async { (connections(replica).await.open < 4).then_some(()) }).await;
+    eventually("permits are free", || async { (connections(replica).await.open < 4).then_some(()) }).await;
     kv.put(put(Vec::new())).await.expect("the replica serves new clients again");
 }
 

@@ -88,7 +88,7 @@ impl Lineage {
     }
 
     /// Says why the newest state of `source` may not be the newest data, for a restore into the service `target`.
-    pub fn doubt(&self, catalogs: &[Catalog], source: &Catalog, target: ServiceId) -> Option<String> {
+    pub fn staleness_warning(&self, catalogs: &[Catalog], source: &Catalog, target: ServiceId) -> Option<String> {
         let family = self.family(source.service);
         let machine = |catalog: &Catalog| catalog.backups.first().map(|backup| backup.genesis.machine.clone());
         // A recovery from volumes and a restore with read-only credentials leave no record.

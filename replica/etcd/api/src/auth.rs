@@ -118,7 +118,7 @@ impl Call {
             let revision = view.head().revision;
             let mut names = Vec::new();
             for name in list(view) {
-                budget.hold(size_of::<String>() + name.len())?;
+                budget.charge_bytes(size_of::<String>() + name.len())?;
                 names.push(String::from_utf8_lossy(&name).into_owned());
             }
             Ok((revision, names))

@@ -302,7 +302,7 @@ impl Call {
             };
             let allowed = Budget { bytes: budget.bytes.min(bytes_max), ..*budget };
             let (response, bytes) = measure(allowed, |allowed| lockstep_etcd::range(view, request, count, allowed));
-            budget.hold(bytes)?;
+            budget.charge_bytes(bytes)?;
             let response = response?;
             api.pages.remember(request, &response);
             Ok(Response::ResponseRange(response))

@@ -59,7 +59,7 @@ impl Call {
             let (operation, receipt) = &*shared;
             let (response, bytes) =
                 measure(allowed, |allowed| lockstep_etcd::render(Some(view), operation, receipt, allowed));
-            budget.hold(bytes)?;
+            budget.charge_bytes(bytes)?;
             response
         };
         match self.read_large(Weak::clone(&pinned), render).await? {
@@ -96,7 +96,7 @@ impl Call {
                 let Some(at) = at else { return Ok::<_, Status>(None) };
                 let read = move |view: View<'_>, budget: &mut Budget| {
                     let (piece, next) = outline.piece(view, at, PIECE_BYTES)?;
-                    budget.hold(piece.len())?;
+                    budget.charge_bytes(piece.len())?;
                     Ok((piece, next))
                 };
                 let (piece, next) = call.read_large(pinned, read).await??;

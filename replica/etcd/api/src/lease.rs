@@ -88,7 +88,7 @@ impl Call {
     pub(super) async fn leases(&self) -> Result<pb::LeaseLeasesResponse, Status> {
         self.barrier().await?;
         let list = |view: View<'_>, budget: &mut Budget| {
-            budget.hold(view.lease_count() as usize * 2 * size_of::<pb::LeaseStatus>())?;
+            budget.charge_bytes(view.lease_count() as usize * 2 * size_of::<pb::LeaseStatus>())?;
             let revision = view.head().revision;
             let leases = view.leases().map(|id| pb::LeaseStatus { id }).collect();
             Ok((revision, leases))
@@ -112,10 +112,10 @@ impl Call {
         let list = move |view: View<'_>, budget: &mut Budget| {
             let mut keys = Vec::new();
             for id in leases(view) {
-                budget.examine()?;
+                budget.charge_entry()?;
                 for key in view.attached(id) {
-                    budget.examine()?;
-                    budget.hold(size_of::<Bytes>() + key.len())?;
+                    budget.charge_entry()?;
+                    budget.charge_bytes(size_of::<Bytes>() + key.len())?;
                     keys.push(Bytes::copy_from_slice(&key));
                 }
             }

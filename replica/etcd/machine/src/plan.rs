@@ -105,7 +105,7 @@ fn order(view: View<'_>, compare: &pb::Compare, meta: &Meta, budget: &mut Budget
         Target::Lease => meta.lease,
         Target::Value => {
             let value = view.load(meta).unwrap_or_default().value;
-            budget.hold(value.len())?;
+            budget.charge_bytes(value.len())?;
             let operand = if let Some(Operand::Value(operand)) = &compare.target_union { &**operand } else { &[] };
             return Ok((*value).cmp(operand));
         }

@@ -73,7 +73,7 @@ pub(crate) fn locate_before(
     let needs_sort = request.sort_target() != SortTarget::Key || request.sort_order() == SortOrder::Descend;
     if request.count_only || needs_sort {
         let Selection { keys, more, count } = select(view, request, before, None, budget)?;
-        budget.hold(keys.len() * size_of::<Position>())?;
+        budget.charge_bytes(keys.len() * size_of::<Position>())?;
         let positions = keys.iter().map(|(_, meta)| meta.position).collect();
         return Ok((pb::RangeResponse { more, count, ..Default::default() }, positions));
     }
@@ -92,7 +92,7 @@ pub(crate) fn locate_before(
         if positions.len() == limit_of(request) {
             response.more = true;
         } else {
-            memory.hold(size_of::<Position>())?;
+            memory.charge_bytes(size_of::<Position>())?;
             positions.push(meta.position);
         }
     }
@@ -126,7 +126,7 @@ fn select<'a>(
         let (key, meta) = found?;
         count += 1;
         if selected.len() < wanted && passes_filters(request, &meta) {
-            memory.hold(KEY_OVERHEAD)?;
+            memory.charge_bytes(KEY_OVERHEAD)?;
             selected.push((key, meta));
         } else if selected.len() == wanted && known_count.is_some() {
             // Only the count would need the rest of the range.
@@ -138,7 +138,7 @@ fn select<'a>(
     if request.sort_target() == SortTarget::Value {
         for (_, meta) in &selected {
             let value_bytes = view.load(meta).map_or(0, |kv| kv.value.len());
-            budget.hold(value_bytes)?;
+            budget.charge_bytes(value_bytes)?;
         }
     }
     sort(view, request, &mut selected);
@@ -168,7 +168,7 @@ pub(crate) fn load(
         // etcd answers from its index, which has no leases, unless it needs the values for sorting.
         without_value(Bytes::copy_from_slice(key), &Meta { lease: 0, ..*meta })
     };
-    budget.hold(KEY_OVERHEAD + kv.key.len() + kv.value.len())?;
+    budget.charge_bytes(KEY_OVERHEAD + kv.key.len() + kv.value.len())?;
     Ok(kv)
 }
 

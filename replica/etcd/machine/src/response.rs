@@ -159,9 +159,9 @@ impl Renderer<'_> {
         let view = self.view.filter(|view| view.head().retained <= first).ok_or(Error::Compacted)?;
         let mut replaced = Vec::new();
         for event in view.events(first).take(events as usize) {
-            self.budget.examine()?;
+            self.budget.charge_entry()?;
             if let Some(kv) = view.replaced_by(&event) {
-                self.budget.hold(KEY_OVERHEAD + kv.key.len() + kv.value.len())?;
+                self.budget.charge_bytes(KEY_OVERHEAD + kv.key.len() + kv.value.len())?;
                 replaced.push(kv);
             }
         }

@@ -45,7 +45,7 @@ impl Budget {
     ///
     /// # Errors
     /// The budget is spent.
-    pub fn examine(&mut self) -> Result<(), Error> {
+    pub fn charge_entry(&mut self) -> Result<(), Error> {
         self.entries = self.entries.checked_sub(1).ok_or(Error::ResponseTooLarge)?;
         Ok(())
     }
@@ -54,7 +54,7 @@ impl Budget {
     ///
     /// # Errors
     /// The budget is spent.
-    pub fn hold(&mut self, bytes: usize) -> Result<(), Error> {
+    pub fn charge_bytes(&mut self, bytes: usize) -> Result<(), Error> {
         self.bytes = self.bytes.checked_sub(bytes).ok_or(Error::ResponseTooLarge)?;
         Ok(())
     }
@@ -168,7 +168,7 @@ impl<'a> View<'a> {
 
         entries.filter_map(move |(key, entry)| {
             let newest = Meta::read(&mut &**entry)?;
-            let resolved = budget.examine().and_then(|()| self.resolve(newest, before, budget));
+            let resolved = budget.charge_entry().and_then(|()| self.resolve(newest, before, budget));
             match resolved {
                 Ok(Some(meta)) => Some(Ok((key, meta))),
                 Ok(None) => None,
@@ -226,7 +226,7 @@ impl<'a> View<'a> {
     /// Follows a key's events back to the last one before a position. Returns `None` if the key did not exist then.
     fn resolve(self, mut meta: Meta, before: Position, budget: &mut Budget) -> Result<Option<Meta>, Error> {
         while meta.position >= before {
-            budget.examine()?;
+            budget.charge_entry()?;
             // The shortcut is safe only if it is itself too new. Otherwise it could skip the wanted event.
             let earlier = if meta.shortcut >= before { meta.shortcut } else { meta.previous };
             // Compaction removes a delete without changing the link to it.

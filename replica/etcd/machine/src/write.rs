@@ -47,7 +47,7 @@ impl<'a> Revision<'a> {
         let mut kept_value = None;
         if put.ignore_value {
             let value = self.view().load(&existing()?).unwrap_or_default().value;
-            budget.hold(value.len()).map_err(|_| Error::TooManyKeys)?;
+            budget.charge_bytes(value.len()).map_err(|_| Error::TooManyKeys)?;
             // The new event has a copy, and so has the write set.
             let memory = 2 * value.len() as u64;
             self.check_own_memory(memory)?;

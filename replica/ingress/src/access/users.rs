@@ -48,11 +48,11 @@ impl Permissions {
         let mut read = Vec::new();
         let mut write = Vec::new();
         for role in &stored.user.roles {
-            budget.examine()?;
-            budget.hold(size_of::<String>() + role.len())?;
+            budget.charge_entry()?;
+            budget.charge_bytes(size_of::<String>() + role.len())?;
             let permissions = view.role(role.as_bytes()).into_iter().flat_map(|role| role.key_permission);
             for permission in permissions.filter(covers_keys) {
-                budget.hold(RANGE_BYTES + permission.key.len() + permission.range_end.len())?;
+                budget.charge_bytes(RANGE_BYTES + permission.key.len() + permission.range_end.len())?;
                 let range = (permission.key.clone(), exclusive_end(&permission.key, &permission.range_end));
                 match Type::try_from(permission.perm_type) {
                     Ok(Type::Read) => read.push(range),

@@ -91,8 +91,8 @@ impl Tls {
     }
 
     /// Accepts etcd's clients from now on.
-    pub fn admit_etcd_clients(&self, guests: Guests) {
-        self.etcd.get_or_init(|| guests);
+    pub fn admit_etcd_clients(&self, anonymous: Guests) {
+        self.etcd.get_or_init(|| anonymous);
     }
 
     /// Publishes the certificates that have just been loaded.
@@ -177,7 +177,7 @@ impl Tls {
         let address = connection.address();
         let capacity = if port == Port::Clients { CLIENT_BUFFER_BYTES } else { READ_BUFFER_BYTES };
         let config = match self.etcd.get() {
-            Some(guests) if port == Port::Clients => material.etcd_server_config(*guests),
+            Some(anonymous) if port == Port::Clients => material.etcd_server_config(*anonymous),
             _ => material.server_config(port),
         };
         let handshake = TlsAcceptor::from(config).accept(BufReader::with_capacity(capacity, connection));
@@ -228,9 +228,9 @@ impl Tls {
             |certified, holder| Proof::Certificate(Arc::new(certified), self.leases.grant(holder, chain, material));
         let proof = match certified {
             Some(certified) if certified.identity.is_some() => leased(certified, holder),
-            // Only the client port admits guests.
+            // Only the client port admits anonymous clients.
             _ if holder != Holder::Caller(Port::Clients) => return Err(io::Error::other("the peer has no identity")),
-            Some(guest) => leased(guest, Holder::Guest),
+            Some(anonymous) => leased(anonymous, Holder::AnonymousClient),
             None => Proof::Nothing(Arc::new(Certified::anonymous())),
         };
         Ok(Secured::Tls(Box::new(stream), proof))

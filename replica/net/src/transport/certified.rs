@@ -9,7 +9,7 @@ use lockstep_types::{Caller, CallerRole};
 /// The holder of a verified certificate.
 #[derive(Debug)]
 pub struct Certified {
-    /// `None` for a [guest](lockstep_tls::Guests), who may use only etcd's API.
+    /// `None` for an [anonymous client](lockstep_tls::Guests), who may use only etcd's API.
     pub identity: Option<Identity>,
     /// The common name, or an empty one.
     pub common_name: Bytes,
@@ -18,7 +18,7 @@ pub struct Certified {
 }
 
 impl Certified {
-    /// Returns a guest that has presented no certificate.
+    /// Returns an anonymous client that has presented no certificate.
     pub(crate) fn anonymous() -> Self {
         Certified { identity: None, common_name: Bytes::new(), caller: Caller::ANONYMOUS }
     }
@@ -37,7 +37,7 @@ impl Certified {
         let info = CertificateInfo::from_der(certificate)?;
         let identity = match info.identity() {
             Ok(identity) => Some(identity),
-            // A certificate without a URI is a guest's.
+            // A certificate without a URI is an anonymous client's.
             Err(TlsError::Uris(0)) => None,
             Err(error) => return Err(error),
         };

@@ -40,14 +40,14 @@ pub(super) enum Holder {
     /// It connected to this port.
     Caller(Port),
     /// It connected to the client port, with a certificate that has no identity.
-    Guest,
+    AnonymousClient,
     /// It is a peer that this replica dialled.
     Server,
 }
 
 impl Holder {
     fn is_client(self) -> bool {
-        matches!(self, Holder::Caller(Port::Clients) | Holder::Guest)
+        matches!(self, Holder::Caller(Port::Clients) | Holder::AnonymousClient)
     }
 }
 
@@ -175,7 +175,7 @@ impl Entry {
         self.verified_with = Arc::downgrade(material);
         let verified = match self.holder {
             Holder::Caller(port) => material.verify_caller(port, &self.chain, time).map(drop),
-            Holder::Guest => material.verify_guest(&self.chain, time),
+            Holder::AnonymousClient => material.verify_guest(&self.chain, time),
             Holder::Server => material.verify_server(&self.chain, time).map(drop),
         };
         if verified.is_err() {

@@ -57,7 +57,8 @@ use crate::listen::{Caller, Connection};
 
 /// The time within which a TLS handshake must finish.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most concurrent handshakes of a listener. It exceeds the number of seats, so that only those limit connections.
+/// The most concurrent handshakes of a listener. It exceeds the number of connection permits, so that only those limit
+/// connections.
 const HANDSHAKES_MAX: usize = 256;
 /// The size of the read buffer below TLS. rustls alone would make one system call for every 4 KiB.
 const READ_BUFFER_BYTES: usize = 32 << 10;

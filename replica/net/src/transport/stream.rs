@@ -25,7 +25,7 @@ pub enum Secured<S> {
 pub enum Proof {
     Key(PublicKey),
     Certificate(Arc<Certified>, CertificateLease),
-    /// It is a guest without a certificate.
+    /// It is an anonymous client without a certificate.
     Nothing(Arc<Certified>),
 }
 

@@ -510,11 +510,11 @@ impl Args {
     }
 
     /// Returns which of etcd's clients may connect without a certificate of this service.
-    pub(crate) fn etcd_guests(&self) -> Guests {
-        let mut guests = Guests::default();
-        guests.without_certificate = self.etcd_client_certificate_optional;
-        guests.without_identity = self.etcd_common_name_users;
-        guests
+    pub(crate) fn anonymous_etcd_clients(&self) -> Guests {
+        let mut anonymous = Guests::default();
+        anonymous.without_certificate = self.etcd_client_certificate_optional;
+        anonymous.without_identity = self.etcd_common_name_users;
+        anonymous
     }
 
     /// Starts logging to standard error. Does nothing if the process already has a log subscriber.

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use lockstep_replica_net::listen::{self, Seats};
+use lockstep_replica_net::listen::{self, PermitPool};
 use lockstep_wire::limits;
 use lockstep_wire::v1::peer_server::PeerServer;
 use tokio::net::TcpListener;
@@ -20,7 +20,7 @@ use crate::process::Process;
 const CALLS_MAX: u32 = 8;
 
 /// Starts the server, and connects to the peers once the engine has started.
-pub(super) fn start(process: &Arc<Process>, listener: TcpListener, seats: usize) -> JoinHandle<()> {
+pub(super) fn start(process: &Arc<Process>, listener: TcpListener, connections_max: usize) -> JoinHandle<()> {
     let dialling = Arc::clone(process);
     process.core_runtime.spawn(async move {
         let mut started = dialling.started.subscribe();
@@ -32,13 +32,13 @@ pub(super) fn start(process: &Arc<Process>, listener: TcpListener, seats: usize)
             dial_all(&dialling, &running.peers);
         }
     });
-    process.core_runtime.spawn(serve_peers(Arc::clone(process), listener, seats))
+    process.core_runtime.spawn(serve_peers(Arc::clone(process), listener, connections_max))
 }
 
-async fn serve_peers(process: Arc<Process>, listener: TcpListener, seats: usize) {
-    let seats = Seats::new(seats, process.metrics.peer_refused.clone());
+async fn serve_peers(process: Arc<Process>, listener: TcpListener, connections_max: usize) {
+    let permits = PermitPool::new(connections_max, process.metrics.peer_refused.clone());
     let refused = process.metrics.peer_refused.clone();
-    let connections = process.transport.incoming(listen::connections(listener, seats), refused);
+    let connections = process.transport.incoming(listen::connections(listener, permits), refused);
     let peer = PeerServer::new(PeerService { process: Arc::clone(&process) })
         .max_decoding_message_size(limits::FRAME_BYTES_MAX)
         .max_encoding_message_size(limits::FRAME_BYTES_MAX);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use lockstep_engine::PeerMessage;
 use lockstep_proof::{History, PublicKey};
 use lockstep_replica_ingress::queue::CoreStopped;
-use lockstep_replica_net::listen::Seat;
+use lockstep_replica_net::listen::ConnectionPermit;
 use lockstep_types::{Epoch, ReplicaId, ServiceId, Slot};
 use lockstep_wire::{limits, v1};
 
@@ -75,12 +75,17 @@ impl Admission {
     }
 
     /// Admits a member's incoming stream, and records the address that it advertises.
-    pub(super) fn admit_stream(&self, slot: Slot, seat: &Arc<Seat>, hello: &v1::PeerHello) -> Result<(), HelloError> {
+    pub(super) fn admit_stream(
+        &self,
+        slot: Slot,
+        permit: &Arc<ConnectionPermit>,
+        hello: &v1::PeerHello,
+    ) -> Result<(), HelloError> {
         match self {
             Admission::Crash { advertised } => {
                 lock(advertised).insert(hello.peer_address.clone(), slot);
             }
-            Admission::Byzantine(peers) => peers.admit_stream(slot, seat, hello)?,
+            Admission::Byzantine(peers) => peers.admit_stream(slot, permit, hello)?,
         }
         Ok(())
     }

@@ -66,7 +66,7 @@ impl v1::peer_server::Peer for PeerService {
         answers.try_send(Ok(running.peers.hello())).expect("a new channel has capacity");
         if let Some(peer @ PeerProcess { slot: from, .. }) = peer {
             tracing::debug!(peer = %from, address = %caller.address, "accepted an incoming peer stream");
-            caller.seat.pin();
+            caller.permit.pin();
             hints::dial_direct_address(&self.process, &running.peers, &peer, &hello.direct_address);
             dial_back(&self.process, &running.peers, &hello.peer_address);
             hints::dial_listed_members(&self.process, &running.peers, from, &hello.member_addresses);
@@ -125,7 +125,7 @@ fn caller_of<T>(request: &Request<T>) -> Result<Caller, Status> {
 /// the reply.
 async fn admit(running: &Running, caller: &Caller, hello: &v1::PeerHello) -> Result<Option<PeerProcess>, HelloError> {
     let Remote::Member(peer) = running.peers.admit(hello, caller.key, &running.core).await? else { return Ok(None) };
-    running.peers.admission.admit_stream(peer.slot, &caller.seat, hello)?;
+    running.peers.admission.admit_stream(peer.slot, &caller.permit, hello)?;
     Ok(Some(peer))
 }
 

@@ -117,15 +117,16 @@ fn removed_member_is_not_dialled() {
 #[test]
 fn advertised_address_moves_to_new_member() {
     let peers = peers();
-    let seat =
-        lockstep_replica_net::listen::Seat::new(Arc::new(tokio::sync::Semaphore::new(1)).try_acquire_owned().unwrap());
+    let permit = lockstep_replica_net::listen::ConnectionPermit::new(
+        Arc::new(tokio::sync::Semaphore::new(1)).try_acquire_owned().unwrap(),
+    );
     let hello = v1::PeerHello { peer_address: "host:1".to_owned(), ..Default::default() };
     let is_dialled = || !peers.advertisers_of("host:1").is_empty();
-    peers.admission.admit_stream(Slot::new(2), &seat, &hello).unwrap();
+    peers.admission.admit_stream(Slot::new(2), &permit, &hello).unwrap();
     assert!(is_dialled());
     changed(&peers, &[Change::Remove { slot: Slot::new(2) }]);
     assert!(!is_dialled());
-    peers.admission.admit_stream(Slot::new(3), &seat, &hello).unwrap();
+    peers.admission.admit_stream(Slot::new(3), &permit, &hello).unwrap();
     assert!(is_dialled());
 }
 

@@ -21,7 +21,7 @@ use thiserror::Error;
 use crate::machine_of;
 pub use epochs::{check_epochs, check_report};
 use overlay::Overlay;
-pub use plan::{Plan, plan};
+pub use plan::{RecoveryPlan, plan};
 pub use report::{Inspection, VolumeReport};
 
 /// The reason why a service cannot be recovered.

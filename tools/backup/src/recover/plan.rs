@@ -9,7 +9,7 @@ use super::{RecoverError, VolumeReport};
 /// The choice of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Plan {
+pub struct RecoveryPlan {
     /// The index of the chosen report.
     pub chosen: usize,
     /// True if the chosen volume has every acknowledged write.
@@ -22,7 +22,7 @@ pub struct Plan {
 ///
 /// # Errors
 /// No volume is usable, or the volumes belong to different services.
-pub fn plan(volumes: &[VolumeReport]) -> Result<Plan, RecoverError> {
+pub fn plan(volumes: &[VolumeReport]) -> Result<RecoveryPlan, RecoverError> {
     let usable = || volumes.iter().enumerate().filter(|(_, volume)| volume.error.is_none());
     // Of equal volumes, `max_by_key` returns the last one.
     let Some((index, chosen)) = usable().rev().max_by_key(|(_, volume)| rank(volumes, volume)) else {
@@ -52,7 +52,7 @@ pub fn plan(volumes: &[VolumeReport]) -> Result<Plan, RecoverError> {
         ]
         .map(str::to_owned),
     );
-    Ok(Plan { chosen: index, is_complete, explanation: lines(text.into_iter()) })
+    Ok(RecoveryPlan { chosen: index, is_complete, explanation: lines(text.into_iter()) })
 }
 
 /// Orders logs by view and then by height. A Byzantine log has only decided blocks, so its view does not matter, but a

@@ -65,7 +65,7 @@ async fn copy_that_ran_beside_its_source_does_not_replace_it() {
 }
 
 #[tokio::test]
-async fn restore_of_an_older_service_is_doubted() {
+async fn restore_of_an_older_service_gets_a_warning() {
     for (others, links, expected) in [
         (&[('b', &[40][..])][..], &[('a', 'b', 30)][..], Some("newer backups")),
         (&[('b', &[40])], &[], Some("newer backups")),
@@ -75,9 +75,9 @@ async fn restore_of_an_older_service_is_doubted() {
         (&[('t', &[40])], &[('a', 't', 30)], None),
     ] {
         let stored = catalogs(&[&[('a', &[10, 20][..])], others].concat()).await;
-        let doubt = lineage(links).doubt(&stored, &stored[0], id('t'));
-        assert_eq!(doubt.is_some(), expected.is_some(), "{others:?} {links:?}: {doubt:?}");
-        assert!(doubt.zip(expected).is_none_or(|(doubt, part)| doubt.contains(part)), "{others:?} {links:?}");
+        let warning = lineage(links).staleness_warning(&stored, &stored[0], id('t'));
+        assert_eq!(warning.is_some(), expected.is_some(), "{others:?} {links:?}: {warning:?}");
+        assert!(warning.zip(expected).is_none_or(|(warning, part)| warning.contains(part)), "{others:?} {links:?}");
     }
 }
 

@@ -74,20 +74,20 @@ pub fn run(
     value["requestText"] = json!(request);
     value["replyText"] = json!(reply);
 
-    // Release 0.1.1 wrote only receipts that leave a doubt, so failing by default would invalidate all of them.
-    if let Some(doubt) = doubt(&proven) {
+    // Release 0.1.1 wrote only receipts that get this warning, so failing by default would invalidate all of them.
+    if let Some(warning) = forgery_warning(&proven) {
         let advice = "trust it only if you got it before its epoch ended";
         if *strict {
-            return completeness::print(output.output, Err(incomplete(value, &format!("{name}: {doubt}"), advice)));
+            return completeness::print(output.output, Err(incomplete(value, &format!("{name}: {warning}"), advice)));
         }
-        eprintln!("lockstep: warning: {doubt}; {advice}");
-        value["warning"] = json!(doubt);
+        eprintln!("lockstep: warning: {warning}; {advice}");
+        value["warning"] = json!(warning);
     }
     output.output.print(text.as_bytes(), &value)
 }
 
 /// Says why no more than f faulty voters could have forged a receipt. Nothing tells such a forgery from an old receipt.
-fn doubt(proven: &Proven) -> Option<String> {
+fn forgery_warning(proven: &Proven) -> Option<String> {
     let epoch = proven.epoch.get();
     let newest = proven.newest_epoch.get();
     if !proven.has_current_signers {

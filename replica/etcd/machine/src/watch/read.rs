@@ -87,12 +87,12 @@ impl Read {
                 break;
             }
             current = revision;
-            budget.examine().map_err(|_| ReadError::TooLarge)?;
+            budget.charge_entry().map_err(|_| ReadError::TooLarge)?;
             if self.selector.wants(event.key(), event.meta.is_delete()) {
                 let prev_kv = self.selector.wants_previous(revision);
                 let record = Record::load(view, &event, prev_kv);
                 let encoded = record.encoded(prev_kv);
-                budget.hold(encoded.len()).map_err(|_| ReadError::TooLarge)?;
+                budget.charge_bytes(encoded.len()).map_err(|_| ReadError::TooLarge)?;
                 batch.push(encoded);
             }
         }

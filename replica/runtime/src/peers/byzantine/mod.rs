@@ -13,7 +13,7 @@ use bytes::Bytes;
 use lockstep_bft::{Fault, verify_messages};
 use lockstep_engine::{Event, PeerMessage};
 use lockstep_proof::{Ed25519, History, PublicKey};
-use lockstep_replica_net::listen::Seat;
+use lockstep_replica_net::listen::ConnectionPermit;
 use lockstep_replica_net::threads::blocking;
 use lockstep_types::{Epoch, ServiceId, Slot};
 use lockstep_wire::{convert, v1};
@@ -46,7 +46,7 @@ pub(crate) struct ByzantinePeers {
 
 /// What one member occupies.
 struct Share {
-    connections: Vec<Arc<Seat>>,
+    connections: Vec<Arc<ConnectionPermit>>,
     /// Has [`BATCHES_MAX`] permits.
     batches: Arc<Semaphore>,
     /// The peer address and the direct address that the member last stated, and the time at which they changed.
@@ -90,13 +90,18 @@ impl ByzantinePeers {
     }
 
     /// Charges an incoming stream and its addresses to a member.
-    pub(super) fn admit_stream(&self, slot: Slot, seat: &Arc<Seat>, hello: &v1::PeerHello) -> Result<(), HelloError> {
+    pub(super) fn admit_stream(
+        &self,
+        slot: Slot,
+        permit: &Arc<ConnectionPermit>,
+        hello: &v1::PeerHello,
+    ) -> Result<(), HelloError> {
         let mut shares = lock(&self.shares);
         let share = shares.entry(slot).or_default();
-        share.connections.retain(|seat| !seat.has_ended());
+        share.connections.retain(|permit| !permit.has_ended());
         assert!(share.connections.len() <= CONNECTIONS_MAX, "a member stays within its share of connections");
         // A connection is pinned by its first stream.
-        if seat.is_pinned() || share.connections.len() == CONNECTIONS_MAX {
+        if permit.is_pinned() || share.connections.len() == CONNECTIONS_MAX {
             return Err(HelloError::OverShare { slot, reason: "has too many open streams" });
         }
 
@@ -108,7 +113,7 @@ impl ByzantinePeers {
             }
             _ => share.addresses = Some((stated, Instant::now())),
         }
-        share.connections.push(Arc::clone(seat));
+        share.connections.push(Arc::clone(permit));
         Ok(())
     }
 

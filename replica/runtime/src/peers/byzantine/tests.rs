@@ -35,8 +35,8 @@ fn hello_of(number: u8) -> v1::PeerHello {
     v1::PeerHello { replica_id, slot: number.into(), ..peers().hello() }
 }
 
-fn seat() -> Arc<Seat> {
-    Seat::new(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap())
+fn permit() -> Arc<ConnectionPermit> {
+    ConnectionPermit::new(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap())
 }
 
 #[test]
@@ -57,17 +57,17 @@ fn hello_needs_the_key_and_the_slot_of_a_member() {
 #[test]
 fn member_has_a_share_of_connections_and_one_address() {
     let peers = peers();
-    let admit = |number: u8, seat: &Arc<Seat>, address: &str| {
+    let admit = |number: u8, permit: &Arc<ConnectionPermit>, address: &str| {
         let hello = v1::PeerHello { peer_address: address.to_owned(), ..hello_of(number) };
-        peers.byzantine().unwrap().admit_stream(Slot::new(number.into()), seat, &hello).is_ok()
+        peers.byzantine().unwrap().admit_stream(Slot::new(number.into()), permit, &hello).is_ok()
     };
-    let seats: Vec<_> = (0..CONNECTIONS_MAX).map(|_| seat()).collect();
-    assert!(seats.iter().all(|seat| admit(2, seat, "two:1")));
-    assert!(!admit(2, &seat(), "two:1"));
-    seats[0].hold(None);
-    assert!(admit(2, &seat(), "two:1"));
+    let permits: Vec<_> = (0..CONNECTIONS_MAX).map(|_| permit()).collect();
+    assert!(permits.iter().all(|permit| admit(2, permit, "two:1")));
+    assert!(!admit(2, &permit(), "two:1"));
+    permits[0].release();
+    assert!(admit(2, &permit(), "two:1"));
 
-    assert!(admit(3, &seat(), "two:1"));
+    assert!(admit(3, &permit(), "two:1"));
     assert_eq!(peers.advertisers_of("two:1"), [Slot::new(2), Slot::new(3)]);
 }
 

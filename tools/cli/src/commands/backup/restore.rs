@@ -52,7 +52,7 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
         check_target(&backup.genesis, &genesis)?;
     }
     let source = catalog.service;
-    let warning = if requested == Point::Newest { doubt(&store, &catalog, new).await } else { None };
+    let warning = if requested == Point::Newest { staleness_warning(&store, &catalog, new).await } else { None };
 
     // An import can continue only with the state that it began with, although the store may have a newer one by now.
     let has_begun = rows.iter().filter_map(|row| row.restore.as_ref()).any(|restore| !restore.source.is_empty());
@@ -111,9 +111,9 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
 }
 
 /// Says why the newest state of `source` may not be the newest data. The credentials need not cover other services.
-async fn doubt(store: &Store, source: &Catalog, target: ServiceId) -> Option<String> {
+async fn staleness_warning(store: &Store, source: &Catalog, target: ServiceId) -> Option<String> {
     let catalogs = Catalog::read_all(store, None).await.ok()?;
-    Lineage::read(store).await.ok()?.doubt(&catalogs, source, target)
+    Lineage::read(store).await.ok()?.staleness_warning(&catalogs, source, target)
 }
 
 fn refuse(error: BackupError) -> CliError {

@@ -13,7 +13,7 @@ use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use lockstep_telemetry::{Seat, SmallServer};
+use lockstep_telemetry::{ConnectionPermit, SmallServer};
 use lockstep_types::Digest;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -74,11 +74,11 @@ impl Console {
     /// Serves requests until the future is dropped.
     pub async fn serve(self, source: Box<dyn ServiceSource>, faults: Option<Faults>) -> Infallible {
         let shared = Arc::new((self.gate, Session::new(source, faults)));
-        let served = SmallServer::new(CONNECTIONS_MAX).serve(self.listener, move |request, seat| {
+        let served = SmallServer::new(CONNECTIONS_MAX).serve(self.listener, move |request, permit| {
             let shared = Arc::clone(&shared);
             async move {
                 let (gate, session) = &*shared;
-                Ok(respond(gate, session, request, &seat).await)
+                Ok(respond(gate, session, request, &permit).await)
             }
         });
         served.await
@@ -124,7 +124,12 @@ impl Gate {
     }
 }
 
-async fn respond(gate: &Gate, session: &Session, request: Request<Incoming>, seat: &Seat) -> Response<Full<Bytes>> {
+async fn respond(
+    gate: &Gate,
+    session: &Session,
+    request: Request<Incoming>,
+    permit: &ConnectionPermit,
+) -> Response<Full<Bytes>> {
     let (request, body) = request.into_parts();
     let text = |status, message: &'static str| response(status, "text/plain; charset=utf-8", message.into());
     let path = match gate.admit(&request.headers, request.uri.path()) {
@@ -132,7 +137,7 @@ async fn respond(gate: &Gate, session: &Session, request: Request<Incoming>, sea
         Err(reason) => return text(StatusCode::FORBIDDEN, reason),
     };
     // Other users of this machine can connect, but must not displace the browser's calls.
-    seat.pin();
+    permit.pin();
     match (&request.method, path.strip_prefix("/api/"), assets::find(path)) {
         (&Method::POST, Some(name), _) => {
             let Ok(body) = Limited::new(body, BODY_BYTES_MAX).collect().await else {

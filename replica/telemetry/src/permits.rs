@@ -1,6 +1,6 @@
 //! Connection limits under which a new connection displaces an old one.
 //!
-//! Probes, admin calls and peers must get through even while idle connections fill their port. A full [`Seats`]
+//! Probes, admin calls and peers must get through even while idle connections fill their port. A full [`PermitPool`]
 //! therefore closes its oldest connection that is not pinned.
 
 use std::collections::VecDeque;
@@ -19,17 +19,17 @@ const DISPLACE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection's place under a limit.
 #[derive(Debug)]
-pub struct Seat {
+pub struct ConnectionPermit {
     permit: Mutex<Option<OwnedSemaphorePermit>>,
     pinned: AtomicBool,
     ended: AtomicBool,
     connection: AtomicWaker,
 }
 
-impl Seat {
-    /// Creates a seat that holds this permit.
+impl ConnectionPermit {
+    /// Wraps a permit of the limit's semaphore.
     pub fn new(permit: OwnedSemaphorePermit) -> Arc<Self> {
-        Arc::new(Seat {
+        Arc::new(ConnectionPermit {
             permit: Mutex::new(Some(permit)),
             pinned: AtomicBool::new(false),
             ended: AtomicBool::new(false),
@@ -52,12 +52,15 @@ impl Seat {
         self.ended.load(Ordering::Relaxed)
     }
 
-    /// Replaces the permit. `None` frees the seat.
-    pub fn hold(&self, permit: Option<OwnedSemaphorePermit>) {
-        if permit.is_none() {
-            self.ended.store(true, Ordering::Relaxed);
-        }
-        *self.permit.lock().unwrap_or_else(PoisonError::into_inner) = permit;
+    /// Moves the connection under another limit, and frees its place under the previous one.
+    pub fn replace(&self, permit: OwnedSemaphorePermit) {
+        *self.permit.lock().unwrap_or_else(PoisonError::into_inner) = Some(permit);
+    }
+
+    /// Frees the place of a connection that has closed.
+    pub fn release(&self) {
+        self.ended.store(true, Ordering::Relaxed);
+        *self.permit.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Returns whether the connection must close. If not, the task is woken when it must.
@@ -69,30 +72,30 @@ impl Seat {
     }
 }
 
-/// A fixed number of seats.
-pub struct Seats {
-    permits: Arc<Semaphore>,
-    /// The seats that may be displaced, oldest first.
-    taken: VecDeque<Arc<Seat>>,
+/// A fixed number of permits.
+pub struct PermitPool {
+    semaphore: Arc<Semaphore>,
+    /// The permits that may be displaced, oldest first.
+    taken: VecDeque<Arc<ConnectionPermit>>,
     /// Counts the connections that were closed because of the limit.
     closed: Counter,
 }
 
-impl Seats {
-    /// Creates `count` seats. `closed` counts the connections that are closed for lack of one.
+impl PermitPool {
+    /// Creates `count` permits. `closed` counts the connections that are closed for lack of one.
     pub fn new(count: usize, closed: Counter) -> Self {
-        Seats::of(Arc::new(Semaphore::new(count)), closed)
+        PermitPool::with_semaphore(Arc::new(Semaphore::new(count)), closed)
     }
 
-    /// The same with a seat for each permit, so that the caller can see how many are free.
-    pub fn of(permits: Arc<Semaphore>, closed: Counter) -> Self {
-        Seats { permits, taken: VecDeque::new(), closed }
+    /// Like [`Self::new`], with the caller's semaphore, so that the caller can see how many permits are free.
+    pub fn with_semaphore(semaphore: Arc<Semaphore>, closed: Counter) -> Self {
+        PermitPool { semaphore, taken: VecDeque::new(), closed }
     }
 
-    /// Returns a seat for a new connection, or `None` if all seats are pinned.
-    pub async fn take(&mut self) -> Option<Arc<Seat>> {
-        self.taken.retain(|seat| !seat.is_pinned() && !seat.has_ended());
-        if self.permits.available_permits() == 0 {
+    /// Returns a permit for a new connection, or `None` if all permits are pinned.
+    pub async fn take(&mut self) -> Option<Arc<ConnectionPermit>> {
+        self.taken.retain(|permit| !permit.is_pinned() && !permit.has_ended());
+        if self.semaphore.available_permits() == 0 {
             // One connection is closed in any case: the oldest one, or the new one if none can be displaced.
             self.closed.inc();
             let oldest = self.taken.pop_front()?;
@@ -101,10 +104,10 @@ impl Seats {
         }
 
         // A displaced connection returns its permit only when it has closed.
-        let acquire = Arc::clone(&self.permits).acquire_owned();
-        let Ok(Ok(permit)) = timeout(DISPLACE_TIMEOUT, acquire).await else { return None };
-        let seat = Seat::new(permit);
-        self.taken.push_back(Arc::clone(&seat));
-        Some(seat)
+        let acquire = Arc::clone(&self.semaphore).acquire_owned();
+        let Ok(Ok(acquired)) = timeout(DISPLACE_TIMEOUT, acquire).await else { return None };
+        let permit = ConnectionPermit::new(acquired);
+        self.taken.push_back(Arc::clone(&permit));
+        Some(permit)
     }
 }
