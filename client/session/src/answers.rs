@@ -19,24 +19,24 @@ impl Session {
     /// Handles the answer to an attempt. Answers to attempts that are not tracked any more are ignored.
     pub(crate) fn answered(&mut self, now: Micros, id: AttemptId, answer: Answer, out: &mut Vec<Action>) {
         let Some(attempt) = self.attempts.remove(&id) else { return };
-        let latest = self.current.remove(&id);
+        let is_latest = self.current.remove(&id);
         let refusal = match answer {
             Answer::Refused(refusal) => refusal,
             Answer::Outcome(outcome) => {
                 self.router.answered();
-                self.on_outcome(now, &attempt, latest, outcome, out);
+                self.on_outcome(now, &attempt, is_latest, outcome, out);
                 return self.on_progress(now, id, &attempt);
             }
             Answer::Invalid { reason } => {
                 self.router.answered();
                 self.on_heard(now, attempt.target);
-                return self.invalid(now, &attempt, latest, reason, out);
+                return self.invalid(now, &attempt, is_latest, reason, out);
             }
         };
         let Refusal { kind, never_proposed, leader } = refusal;
         self.on_heard(now, attempt.target);
         self.release_attempt(&attempt, !never_proposed);
-        if latest {
+        if is_latest {
             self.due.insert(attempt.subject);
             let kind = self.escalate_overload(now, kind, attempt.subject);
             self.reroute(now, kind, leader);
@@ -46,20 +46,31 @@ impl Session {
     /// Turns a persistent `Overloaded` refusal of a read into `Unavailable`, so that another replica is tried. A
     /// replica can lack the memory budget for large responses for a long time while it serves everything else.
     fn escalate_overload(&mut self, now: Micros, kind: RefusalKind, subject: Subject) -> RefusalKind {
-        match subject {
-            Subject::Read(ticket) if kind == RefusalKind::Overloaded => {
-                let Some(read) = self.reads.get_mut(&ticket) else { return kind };
-                if now < *read.refused_since.get_or_insert(now) + OVERLOADED_MAX {
-                    return kind;
-                }
-                self.reads.values_mut().for_each(|read| read.refused_since = None);
-                RefusalKind::Unavailable
-            }
-            Subject::Read(_) | Subject::Open | Subject::Close | Subject::Sequence(_) => kind,
+        let Subject::Read(ticket) = subject else { return kind };
+        if kind != RefusalKind::Overloaded {
+            return kind;
         }
+        let Some(read) = self.reads.get_mut(&ticket) else { return kind };
+        let refused_since = *read.refused_since.get_or_insert(now);
+        if now < refused_since + OVERLOADED_MAX {
+            return kind;
+        }
+
+        // The next replica gets the full time for every read.
+        for read in self.reads.values_mut() {
+            read.refused_since = None;
+        }
+        RefusalKind::Unavailable
     }
 
-    fn on_outcome(&mut self, now: Micros, attempt: &Attempt, latest: bool, outcome: LogOutcome, out: &mut Vec<Action>) {
+    fn on_outcome(
+        &mut self,
+        now: Micros,
+        attempt: &Attempt,
+        is_latest: bool,
+        outcome: LogOutcome,
+        out: &mut Vec<Action>,
+    ) {
         match attempt.subject {
             Subject::Open => match outcome {
                 LogOutcome::SessionOpened { session } => self.opened(now, session),
@@ -72,7 +83,7 @@ impl Session {
                 | LogOutcome::AlreadyAcknowledged
                 | LogOutcome::Evicted
                 | LogOutcome::Invalid { .. }
-                | LogOutcome::SnapshotPoint { .. } => self.retry_later(now, attempt, latest),
+                | LogOutcome::SnapshotPoint { .. } => self.retry_later(now, attempt, is_latest),
             },
             Subject::Close => self.closed(out),
             Subject::Read(ticket) => match outcome {
@@ -88,12 +99,12 @@ impl Session {
                 | LogOutcome::AlreadyAcknowledged
                 | LogOutcome::Evicted
                 | LogOutcome::Invalid { .. }
-                | LogOutcome::SnapshotPoint { .. } => self.retry_later(now, attempt, latest),
+                | LogOutcome::SnapshotPoint { .. } => self.retry_later(now, attempt, is_latest),
             },
             Subject::Sequence(sequence) => {
                 if attempt.incarnation == self.incarnation {
                     self.used_at = now;
-                    self.on_sequence_outcome(now, attempt, sequence, latest, outcome, out);
+                    self.on_sequence_outcome(now, attempt, sequence, is_latest, outcome, out);
                 }
             }
         }
@@ -104,7 +115,7 @@ impl Session {
         now: Micros,
         attempt: &Attempt,
         sequence: u64,
-        latest: bool,
+        is_latest: bool,
         outcome: LogOutcome,
         out: &mut Vec<Action>,
     ) {
@@ -122,12 +133,12 @@ impl Session {
                 if expected <= attempt.acknowledged {
                     self.session_lost(UnknownReason::Evicted, out);
                 } else {
-                    self.retry_later(now, attempt, latest);
+                    self.retry_later(now, attempt, is_latest);
                 }
             }
             LogOutcome::OverWindow { limit } => {
                 self.window.shrink(limit);
-                self.retry_later(now, attempt, latest);
+                self.retry_later(now, attempt, is_latest);
             }
             LogOutcome::AlreadyAcknowledged => {
                 self.settle(sequence, Outcome::Unknown { reason: UnknownReason::Forgotten }, out);
@@ -136,25 +147,25 @@ impl Session {
                 self.release_attempt(attempt, true);
                 self.session_lost(UnknownReason::Evicted, out);
             }
-            LogOutcome::Invalid { reason } => self.invalid(now, attempt, latest, reason.to_string(), out),
+            LogOutcome::Invalid { reason } => self.invalid(now, attempt, is_latest, reason.to_string(), out),
             LogOutcome::SessionOpened { .. } | LogOutcome::SessionClosed | LogOutcome::SnapshotPoint { .. } => {
-                self.retry_later(now, attempt, latest);
+                self.retry_later(now, attempt, is_latest);
             }
         }
     }
 
     /// Retries after a backoff, because the answer did not settle the attempt's subject.
-    fn retry_later(&mut self, now: Micros, attempt: &Attempt, latest: bool) {
+    fn retry_later(&mut self, now: Micros, attempt: &Attempt, is_latest: bool) {
         self.release_attempt(attempt, true);
-        if latest {
+        if is_latest {
             self.due.insert(attempt.subject);
             self.reroute(now, RefusalKind::Overloaded, None);
         }
     }
 
-    fn invalid(&mut self, now: Micros, attempt: &Attempt, latest: bool, reason: String, out: &mut Vec<Action>) {
+    fn invalid(&mut self, now: Micros, attempt: &Attempt, is_latest: bool, reason: String, out: &mut Vec<Action>) {
         match attempt.subject {
-            Subject::Open => self.retry_later(now, attempt, latest),
+            Subject::Open => self.retry_later(now, attempt, is_latest),
             Subject::Close => self.closed(out),
             Subject::Read(ticket) => {
                 let outcome = Outcome::Rejected { reason: Rejection::Invalid { reason } };
@@ -194,6 +205,7 @@ impl Session {
     fn opened(&mut self, now: Micros, session: SessionId) {
         let Lifecycle::Opening { nonce, before } = self.lifecycle else { return };
         self.drop_subject(Subject::Open);
+        // The same nonce opens another session if the earlier one was evicted. Sequence numbers then start over.
         if before.is_some_and(|before| before != session) {
             self.window = Window::new();
             self.incarnation += 1;
@@ -222,6 +234,7 @@ impl Session {
     /// Records the final outcome of a sequence number.
     fn settle(&mut self, sequence: u64, outcome: Outcome, out: &mut Vec<Action>) {
         let Some(write) = self.window.settle(sequence) else { return };
+        // The answered attempt was already removed. Scan for others only if there can be any.
         if write.attempts > 1 || self.due.contains(&Subject::Sequence(sequence)) {
             self.drop_subject(Subject::Sequence(sequence));
         }
@@ -256,11 +269,12 @@ impl Session {
         self.attempts.retain(|_, attempt| !matches!(attempt.subject, Subject::Sequence(_) | Subject::Close));
         let attempts = &self.attempts;
         self.current.retain(|id| attempts.contains_key(id));
+
         for write in window.writes.into_values() {
             let unproposed = write.is_unproposed() || lockstep_types::planted!("eviction-reissued");
-            let (ticket, phase) = (write.request.ticket, write.phase);
+            let ticket = write.request.ticket;
             let unknown = Outcome::Unknown { reason };
-            match phase {
+            match write.phase {
                 Phase::Executing if unproposed => {
                     self.tickets.insert(ticket, TicketState::Waiting { order: write.request.order });
                     self.waiting.insert(write.request.order, write.request);

@@ -41,7 +41,9 @@ pub(crate) struct Hedging {
 impl Hedging {
     /// Notes that an attempt went to the current target. A session that sent nothing for `idle` knows nothing about it.
     pub(crate) fn on_sent(&mut self, now: Micros, idle: Micros) {
-        if now.saturating_sub(std::mem::replace(&mut self.sent_at, now)) > idle {
+        let since_last_attempt = now.saturating_sub(self.sent_at);
+        self.sent_at = now;
+        if since_last_attempt > idle {
             self.silent_since = None;
         }
         self.silent_since.get_or_insert(now);
@@ -49,7 +51,10 @@ impl Hedging {
 
     /// Notes an attempt at a large write. Half of its `timeout` remains for another replica.
     pub(crate) fn on_large(&mut self, id: AttemptId, bytes: usize, timeout: Micros) {
-        let time = self.large_latency.map_or(bytes as u64 * MICROS_PER_BYTE, |latency| LATENCIES * latency);
+        let time = match self.large_latency {
+            Some(latency) => LATENCIES * latency,
+            None => bytes as u64 * MICROS_PER_BYTE,
+        };
         self.large = Some((id, time.min(timeout / 2)));
     }
 
@@ -63,20 +68,31 @@ impl Hedging {
 impl Session {
     /// Returns the time by which a large write in flight extends the timers.
     pub(crate) fn transfer_time(&self) -> Micros {
-        self.hedging.large.filter(|(id, _)| self.current.contains(id)).map_or(0, |(_, time)| time)
+        match self.hedging.large {
+            Some((id, time)) if self.current.contains(&id) => time,
+            Some(_) | None => 0,
+        }
     }
 
     /// Returns the time of the next hedge. A signed session has its own probes.
     pub(crate) fn hedge_at(&self) -> Option<Micros> {
-        let may_hedge = !self.current.is_empty() && self.repeat_after == 0 && self.closing != Closing::Ended;
-        let since = self.hedging.silent_since.filter(|_| may_hedge)?;
+        if self.current.is_empty() || self.is_signed() || self.closing == Closing::Ended {
+            return None;
+        }
+        let silent_since = self.hedging.silent_since?;
         let shortest = self.router.attempt_timeout(&self.options) / TIMEOUT_DIVISOR + self.transfer_time();
-        Some((since + shortest.max(2 * self.hedging.latency)).max(self.router.not_before()))
+        let delay = shortest.max(2 * self.hedging.latency);
+        let due_at = silent_since + delay;
+        Some(due_at.max(self.router.not_before()))
     }
 
     /// Sends a hedge if one is due and a replica does not have the oldest request yet.
     pub(crate) fn hedge(&mut self, now: Micros, out: &mut Vec<Action>) {
-        let Some(oldest) = self.hedge_at().filter(|at| *at <= now).and(self.current.first()) else { return };
+        let Some(hedge_at) = self.hedge_at() else { return };
+        if now < hedge_at {
+            return;
+        }
+        let Some(oldest) = self.current.first() else { return };
         let subject = self.attempts[oldest].subject;
         self.hedging.silent_since = Some(now);
         self.hedging.sent.retain(|id| self.attempts.contains_key(id));
@@ -90,7 +106,8 @@ impl Session {
     /// Notes that an attempt has an outcome, and moves to its replica if it was a hedge. The attempt's subject must
     /// have been dealt with already, so that it is not sent again.
     pub(crate) fn on_progress(&mut self, now: Micros, id: AttemptId, attempt: &Attempt) {
-        let peak = |earlier: Micros| (now - attempt.sent_at).max(earlier - earlier / 8);
+        let latency = now - attempt.sent_at;
+        let peak = |earlier: Micros| latency.max(earlier - earlier / 8);
         self.hedging.latency = peak(self.hedging.latency);
         if attempt.is_large {
             self.hedging.large_latency = Some(peak(self.hedging.large_latency.unwrap_or(0)));
@@ -107,7 +124,10 @@ impl Session {
     pub(crate) fn on_heard(&mut self, now: Micros, target: Target) {
         if self.router.current() == Some(target) || self.current.is_empty() {
             self.hedging.reset();
-            self.hedging.silent_since = (!self.current.is_empty()).then_some(now);
+            // The next silence starts at once if other attempts are still unanswered.
+            if !self.current.is_empty() {
+                self.hedging.silent_since = Some(now);
+            }
         }
     }
 }

@@ -10,7 +10,9 @@ pub(crate) struct Random {
 impl Random {
     pub(crate) fn new(seed: [u8; 16]) -> Self {
         let nonce = u128::from_le_bytes(seed);
-        Random { state: (nonce >> 64) as u64 ^ nonce as u64, nonce }
+        let high_half = (nonce >> 64) as u64;
+        let low_half = nonce as u64;
+        Random { state: high_half ^ low_half, nonce }
     }
 
     pub(crate) fn next(&mut self) -> u64 {

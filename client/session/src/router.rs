@@ -1,4 +1,13 @@
 //! Replica selection and backoff. The session uses one replica at a time, so that sequence numbers arrive in order.
+//!
+//! For example, with the targets A, B and C, of which A is the current one:
+//!
+//! | Event | Next target | Backoff |
+//! |---|---|---|
+//! | A refuses as unavailable, and names C as the leader | C | None, because it is the first failure |
+//! | C refuses as overloaded | C | Yes |
+//! | C answers | C | The next one starts from the minimum |
+//! | C times out | A or B, and C cools down | None |
 
 use std::collections::BTreeMap;
 
@@ -100,9 +109,9 @@ impl Router {
     pub(crate) fn disconnected(&mut self, now: Micros, target: Target, options: &Options, random: &mut Random) {
         self.start_cooldown(now, target, options);
         self.failures += 1;
-        let rounds = self.failures.checked_sub(u32::try_from(self.targets.len().max(1)).unwrap_or(u32::MAX));
-        if let Some(rounds) = rounds {
-            self.delay(now, rounds, options, random);
+        let target_count = u32::try_from(self.targets.len().max(1)).unwrap_or(u32::MAX);
+        if self.failures >= target_count {
+            self.delay(now, self.failures - target_count, options, random);
         }
         self.current = None;
     }
@@ -156,19 +165,21 @@ impl Router {
         self.cooldown.get(&target).is_some_and(|until| *until > now)
     }
 
+    /// Moves to the next eligible target in round-robin order. It takes one that is cooling down only if all are.
     fn rotate(&mut self, now: Micros, is_eligible: impl Fn(Target) -> bool) -> Option<Target> {
         let count = self.targets.len();
-        let steps =
-            || (1..=count).map(|step| (self.position + step) % count).filter(|at| is_eligible(self.targets[*at]));
-        let healthy = steps().find(|position| !self.is_cooling_down(now, self.targets[*position]));
-        self.position = healthy.or_else(|| steps().next())?;
+        let positions = || (1..=count).map(|step| (self.position + step) % count);
+        let eligible = || positions().filter(|position| is_eligible(self.targets[*position]));
+        let healthy = eligible().find(|position| !self.is_cooling_down(now, self.targets[*position]));
+        self.position = healthy.or_else(|| eligible().next())?;
         Some(self.targets[self.position])
     }
 
     /// Starts an exponential backoff. Half of the delay is jitter, so that the clients of a failed leader do not all
     /// retry at once.
     fn delay(&mut self, now: Micros, doublings: u32, options: &Options, random: &mut Random) {
-        let delay = options.backoff_min.saturating_mul(1 << doublings.min(20)).min(options.backoff_max);
+        let factor = 1 << doublings.min(20);
+        let delay = options.backoff_min.saturating_mul(factor).min(options.backoff_max);
         let jittered = delay / 2 + random.below(delay / 2 + 1);
         self.not_before = self.not_before.max(now + jittered);
     }

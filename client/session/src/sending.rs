@@ -12,21 +12,24 @@ impl Session {
     /// then new writes, then reads.
     pub(crate) fn flush(&mut self, now: Micros, out: &mut Vec<Action>) {
         self.open_if_needed(now);
-        if self.due.is_empty() && (self.waiting.is_empty() || !self.window.has_capacity())
-            || now < self.router.not_before()
-        {
+        if !self.wants_to_send() || now < self.router.not_before() {
             return;
         }
         let Some(target) = self.router.target(now) else { return };
+
+        // Session commands and retried writes sort before reads.
         while let Some(subject) = self.due.first().copied() {
             if matches!(subject, Subject::Read(_)) {
                 break;
             }
             self.due.pop_first();
-            if subject != Subject::Open || !self.waiting.is_empty() {
+            let is_needless_open = subject == Subject::Open && self.waiting.is_empty();
+            if !is_needless_open {
                 self.send(now, target, subject, out);
             }
         }
+
+        // New writes get their sequence numbers, as far as the window allows.
         if matches!(self.lifecycle, Lifecycle::Open { .. }) {
             while self.window.has_capacity()
                 && let Some((_, request)) = self.waiting.pop_first()
@@ -37,11 +40,18 @@ impl Session {
                 self.send(now, target, Subject::Sequence(sequence), out);
             }
         }
+
+        // Only reads are still due.
         while self.current.len() < self.options.attempts_max
             && let Some(subject) = self.due.pop_first()
         {
             self.send(now, target, subject, out);
         }
+    }
+
+    /// Returns true if a subject is due, or if the window has room for a waiting write.
+    pub(crate) fn wants_to_send(&self) -> bool {
+        !self.due.is_empty() || (!self.waiting.is_empty() && self.window.has_capacity())
     }
 
     /// Opens a session if a write is waiting. A session that has been idle for long may have been evicted, so it is
@@ -72,6 +82,7 @@ impl Session {
     /// Sends the current attempt for `subject`.
     fn send(&mut self, now: Micros, target: Target, subject: Subject, out: &mut Vec<Action>) {
         let id = self.start_attempt(now, target, subject, out);
+        // A session with an attempt in flight has not been idle, however long ago it sent that.
         let idle = if self.current.is_empty() { self.options.attempt_timeout } else { Micros::MAX };
         self.current.insert(id);
         self.hedging.on_sent(now, idle);
@@ -86,7 +97,8 @@ impl Session {
     ) -> AttemptId {
         // This backs off too. Otherwise a slow service could never open a session, whatever the callers' deadlines.
         let background_timeout = (4 * self.router.attempt_timeout(&self.options)).max(self.repeat_after);
-        let (mut executes, mut bytes) = (false, 0);
+        let mut executes = false;
+        let mut bytes = 0;
         let (operation, timeout) = match subject {
             Subject::Open => {
                 let Lifecycle::Opening { nonce, .. } = self.lifecycle else {
@@ -121,13 +133,20 @@ impl Session {
         };
         let id = AttemptId(self.next_attempt);
         self.next_attempt += 1;
-        let (incarnation, acknowledged) = (self.incarnation, self.window.acknowledged());
         // A signed session tests its replica with small probes instead of copies.
-        let is_large = bytes >= LARGE_BYTES && self.repeat_after == 0;
+        let is_large = bytes >= LARGE_BYTES && !self.is_signed();
         if is_large && self.router.current() == Some(target) {
             self.hedging.on_large(id, bytes, timeout);
         }
-        let attempt = Attempt { subject, target, incarnation, acknowledged, executes, is_large, sent_at: now };
+        let attempt = Attempt {
+            subject,
+            target,
+            incarnation: self.incarnation,
+            acknowledged: self.window.acknowledged(),
+            executes,
+            is_large,
+            sent_at: now,
+        };
         self.attempts.insert(id, attempt);
         out.push(Action::Send { target, id, timeout, operation });
         id
@@ -141,8 +160,8 @@ impl Session {
     }
 
     pub(crate) fn disconnected(&mut self, now: Micros, target: Target) {
-        let lost: Vec<AttemptId> =
-            self.attempts.iter().filter(|(_, attempt)| attempt.target == target).map(|(id, _)| *id).collect();
+        let to_target = self.attempts.iter().filter(|(_, attempt)| attempt.target == target);
+        let lost: Vec<AttemptId> = to_target.map(|(id, _)| *id).collect();
         for id in lost {
             self.end_attempt(id, true);
         }
@@ -187,7 +206,7 @@ impl Session {
         }
         // Bound the memory used by superseded attempts that are never answered.
         while self.attempts.len() > 4 * self.options.attempts_max {
-            let oldest = *self.attempts.first_key_value().expect("the map is not empty").0;
+            let (&oldest, _) = self.attempts.first_key_value().expect("the map is not empty");
             self.end_attempt(oldest, true);
         }
     }

@@ -1,4 +1,13 @@
 //! The session state machine: its state, its inputs, deadlines and shutdown.
+//!
+//! For example, a write whose first attempt is lost, in an open session:
+//!
+//! | Event | `tickets` | `attempts` | `current` | Action |
+//! |---|---|---|---|---|
+//! | The application submits it | `Executing`, sequence 7 | 1 | 1 | Send an execute |
+//! | The connection breaks | `Executing` | 2 | 2 | Send the execute to another replica |
+//! | Its deadline passes | `Resolving` | 2, 3 | 3 | Complete as unknown, and send a resolve |
+//! | The resolve returns the reply | `Known` | | | None, until an [`Input::Resolve`] asks |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -250,6 +259,11 @@ impl Session {
         self.window.writes.values().filter(|write| write.phase != Phase::Executing).count()
     }
 
+    /// Returns true if a [`SignedSession`](crate::signed::SignedSession) drives this session.
+    pub(crate) fn is_signed(&self) -> bool {
+        self.repeat_after != 0
+    }
+
     fn submit(&mut self, ticket: Ticket, body: Bytes, deadline: Micros, out: &mut Vec<Action>) {
         if self.closing != Closing::No {
             return complete(out, ticket, Outcome::Rejected { reason: Rejection::Closed });
@@ -333,22 +347,27 @@ impl Session {
             self.deadlines.pop_first();
             self.expire_ticket(ticket, out);
         }
-        match self.current.first().map(|id| &self.attempts[id]).filter(|oldest| self.timeout_of(oldest) <= now) {
-            Some(oldest) if now < oldest.sent_at + self.repeat_after => {
-                (self.is_overdue, self.overdue_at) = (true, now)
-            }
-            Some(&Attempt { target, .. }) => {
-                self.router.timed_out(now, target, &self.options);
-                self.resend_all();
-            }
-            None => {}
+
+        let Some(id) = self.current.first() else { return };
+        let oldest = self.attempts[id];
+        if now < self.timeout_of(&oldest) {
+            return;
+        }
+        if now < oldest.sent_at + self.repeat_after {
+            // The signed session looks for the cause before it repeats anything.
+            self.is_overdue = true;
+            self.overdue_at = now;
+        } else {
+            self.router.timed_out(now, oldest.target, &self.options);
+            self.resend_all();
         }
     }
 
     /// Returns the time at which an attempt times out. One that was overdue times out again after half of its age.
     fn timeout_of(&self, attempt: &Attempt) -> Micros {
         let age = self.overdue_at.saturating_sub(attempt.sent_at);
-        attempt.sent_at + age + self.router.attempt_timeout(&self.options).max(age / 2) + self.transfer_time()
+        let wait = self.router.attempt_timeout(&self.options).max(age / 2);
+        attempt.sent_at + age + wait + self.transfer_time()
     }
 
     fn expire_ticket(&mut self, ticket: Ticket, out: &mut Vec<Action>) {
@@ -392,11 +411,11 @@ impl Session {
     /// Advances a shutdown: waits for requests in flight, then closes the session, or gives up at the deadline.
     fn advance_shutdown(&mut self, now: Micros, out: &mut Vec<Action>) {
         let Closing::Until(deadline) = self.closing else { return };
-        let late = deadline <= now;
-        if !late && self.pending() > 0 {
+        let is_late = deadline <= now;
+        if !is_late && self.pending() > 0 {
             return;
         }
-        if late {
+        if is_late {
             self.abandon(out);
         } else if let Lifecycle::Open { .. } = self.lifecycle {
             if !self.is_pending(Subject::Close) {
@@ -418,9 +437,10 @@ impl Session {
             complete(out, ticket, Outcome::Rejected { reason: Rejection::Unanswered });
         }
         for write in self.window.writes.values().filter(|write| write.phase == Phase::Executing) {
-            let outcome = match write.is_unproposed() {
-                true => Outcome::Rejected { reason: Rejection::Closed },
-                false => Outcome::Unknown { reason: UnknownReason::Closed },
+            let outcome = if write.is_unproposed() {
+                Outcome::Rejected { reason: Rejection::Closed }
+            } else {
+                Outcome::Unknown { reason: UnknownReason::Closed }
             };
             complete(out, write.request.ticket, outcome);
         }
@@ -437,8 +457,8 @@ impl Session {
         }
         let deadline = self.deadlines.first().map(|(deadline, _)| *deadline);
         let attempt = self.current.first().map(|id| self.timeout_of(&self.attempts[id]));
-        let wants_to_send = !self.due.is_empty() || (!self.waiting.is_empty() && self.window.has_capacity());
-        let resume = wants_to_send.then(|| self.router.not_before()).filter(|at| *at > now);
+        let backoff_end = self.router.not_before();
+        let resume = if self.wants_to_send() && backoff_end > now { Some(backoff_end) } else { None };
         let closing = match self.closing {
             Closing::Until(deadline) => Some(deadline),
             Closing::No | Closing::Ended => None,

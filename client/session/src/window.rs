@@ -1,4 +1,12 @@
 //! The sliding window of a session's sequence numbers.
+//!
+//! For example, with a limit of 4:
+//!
+//! | Call | `acknowledged` | `answered` | `writes` | `next` | Has capacity |
+//! |---|---|---|---|---|---|
+//! | `assign`, three times | 0 | | 1, 2, 3 | 4 | No |
+//! | `settle(2)` | 0 | 2 | 1, 3 | 4 | No, because 1 holds the window back |
+//! | `settle(1)` | 2 | | 3 | 4 | Yes, for 4 and 5 |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,6 +100,7 @@ impl Window {
 
     /// Shrinks the window to the limit that the service reported.
     pub(crate) fn shrink(&mut self, limit: u64) {
+        // With a limit below 2, no write would ever get a sequence number.
         self.limit = self.limit.min(limit.max(2));
     }
 }

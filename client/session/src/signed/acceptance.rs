@@ -5,6 +5,14 @@
 //! replica, each of which adds its own signature to its receipt. Once a quorum has signed for frames that were created
 //! after the held receipt arrived, a correct voter has executed one of them in that epoch. So the epoch had not ended
 //! when the receipt was signed, and f+1 signatures prove it.
+//!
+//! For example, the voters are A, B, C and D, so that f is 1 and a quorum is 3:
+//!
+//! | Event | Witnesses from frame 6 on | The receipt of frame 5 |
+//! |---|---|---|
+//! | A and B sign for frame 5, and the probes 6 to 9 go out | | Is held |
+//! | A and B sign for probe 6 | A, B | Is held |
+//! | A and C sign for probe 8 | A, B, C | Is accepted, if the survey is current |
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -17,7 +25,8 @@ use crate::session::Closing;
 use crate::{Micros, RefusalKind};
 
 /// The first and the longest pause before unsuccessful probes are repeated.
-const PAUSES: (Micros, Micros) = (1_000_000, 5_000_000);
+const PAUSE_MIN: Micros = 1_000_000;
+const PAUSE_MAX: Micros = 5_000_000;
 
 /// The held receipts, and the evidence that their epoch is current.
 #[derive(Debug, Default)]
@@ -50,11 +59,15 @@ struct Probes {
 impl SignedSession {
     /// Returns the reason why valid receipts are waiting, for error messages.
     pub fn obstacle(&self) -> Option<Obstacle> {
-        let of_held = |held: &Held| match self.has_quorum(held) {
-            true => Obstacle::Surveying,
-            false => Obstacle::Unconfirmed(held.receipt.statement.epoch),
-        };
-        self.survey.fork().map(Obstacle::Fork).or_else(|| self.acceptance.held.front().map(of_held))
+        if let Some(fork) = self.survey.fork() {
+            return Some(Obstacle::Fork(fork));
+        }
+        let oldest = self.acceptance.held.front()?;
+        if self.has_quorum(oldest) {
+            Some(Obstacle::Surveying)
+        } else {
+            Some(Obstacle::Unconfirmed(oldest.receipt.statement.epoch))
+        }
     }
 
     /// Handles a receipt that is valid in its own epoch.
@@ -71,7 +84,7 @@ impl SignedSession {
             return self.on_probe_receipt(now, number, &receipt);
         }
         if sent.verified == 0 {
-            self.pace.answered(now, number, now - sent.sent_at);
+            self.latency_tracker.answered(now, number, now - sent.sent_at);
         }
         sent.verified += receipt.replies.len();
         self.acceptance.held.push_back(Held { number, receipt, arrived: FrameNumber(self.next_frame) });
@@ -79,8 +92,10 @@ impl SignedSession {
 
     fn on_probe_receipt(&mut self, now: Micros, number: FrameNumber, receipt: &Receipt) {
         let Some(probe) = self.sent.remove(&number) else { return };
-        self.doubters.clear();
-        if self.acceptance.probes.as_ref().is_none_or(|probes| !probes.numbers.contains(&number)) {
+        self.unauthorized_by.clear();
+        let is_confirmation = self.acceptance.probes.as_ref().is_some_and(|probes| probes.numbers.contains(&number));
+        if !is_confirmation {
+            // The probe measured the latency of another replica.
             return self.on_probe(now, number, &probe);
         }
         self.accept_receipts(now);
@@ -103,8 +118,11 @@ impl SignedSession {
             } else if is_proven || planted!("old-epoch-trusted") {
                 self.on_proven(now, held.number, held.receipt);
             } else if sent.attempts.iter().any(|id| self.session.attempts.contains_key(id)) {
-                return self.acceptance.held.push_front(held);
+                // The session still waits for this receipt, and the later ones stay behind it.
+                self.acceptance.held.push_front(held);
+                return;
             } else {
+                // The session waits for none of the frame's attempts.
                 self.sent.remove(&held.number);
             }
         }
@@ -113,17 +131,25 @@ impl SignedSession {
     /// Returns true if a receipt reports the success of a membership change whose certificate the session has. The
     /// epoch of such a receipt has always ended.
     fn is_certified(&self, frame: &Frame, Receipt { statement, replies, .. }: &Receipt) -> bool {
-        self.history.end_of(statement.epoch).is_some_and(|end| {
-            frame.membership_change() == end.header.change.zip(Some(statement.epoch))
-                && (end.header.height, end.certificate.ballot.block) == (statement.height, Some(statement.block))
-                && replies.iter().all(|reply| matches!(reply.outcome, Outcome::Replied { .. }))
-        })
+        let Some(end) = self.history.end_of(statement.epoch) else { return false };
+        let ending_change = end.header.change.map(|change| (change, statement.epoch));
+        if frame.membership_change() != ending_change {
+            return false;
+        }
+        let is_same_block =
+            end.header.height == statement.height && end.certificate.ballot.block == Some(statement.block);
+        is_same_block && replies.iter().all(|reply| matches!(reply.outcome, Outcome::Replied { .. }))
     }
 
+    /// Returns true if a quorum has signed the receipt itself, or later frames in its epoch.
     fn has_quorum(&self, Held { receipt, arrived, .. }: &Held) -> bool {
         let quorum = self.history.newest().quorum();
+        if receipt.signatures.len() >= quorum {
+            return true;
+        }
         let confirms = |(epoch, number): &&(Epoch, FrameNumber)| *epoch == receipt.statement.epoch && number >= arrived;
-        receipt.signatures.len() >= quorum || self.acceptance.witnesses.values().filter(confirms).count() >= quorum
+        let confirming_voters = self.acceptance.witnesses.values().filter(confirms).count();
+        confirming_voters >= quorum
     }
 
     /// Sends the questions and probes that the held receipts need, and those of new frames if the session `is_sending`.
@@ -135,11 +161,19 @@ impl SignedSession {
         if is_sending || is_holding {
             self.start_survey_if_due(now);
         }
-        let unconfirmed = self.acceptance.held.front().filter(|held| !self.has_quorum(held)).map(|held| held.arrived);
-        let repeat_at = unconfirmed.map(|arrived| self.probe_all(now, arrived));
-        let survey_ends = self.survey_deadline().filter(|_| is_holding).map(|at| at.max(now + 1));
-        let alarm = repeat_at.into_iter().chain(survey_ends).min();
-        if std::mem::replace(&mut self.session.alarm, alarm) != alarm {
+
+        let repeat_at = match self.acceptance.held.front() {
+            Some(oldest) if !self.has_quorum(oldest) => Some(self.probe_all(now, oldest.arrived)),
+            Some(_) | None => None,
+        };
+        // The session ignores an alarm that is not in the future.
+        let survey_ends = match self.survey_deadline() {
+            Some(deadline) if is_holding => Some(deadline.max(now + 1)),
+            Some(_) | None => None,
+        };
+        let alarm = [repeat_at, survey_ends].into_iter().flatten().min();
+        if self.session.alarm != alarm {
+            self.session.alarm = alarm;
             let mut actions = Vec::new();
             self.session.schedule_wake(now, &mut actions);
             self.carry_out(actions);
@@ -149,18 +183,21 @@ impl SignedSession {
     /// Probes every target, unless that has been done since `arrived`. Returns the time at which to repeat it.
     fn probe_all(&mut self, now: Micros, arrived: FrameNumber) -> Micros {
         if let Some(old) = self.acceptance.probes.take_if(|probes| probes.numbers.start < arrived) {
+            // Probes from before the receipt cannot confirm it.
             self.sent.extract_if(old.numbers, |_, sent| sent.is_probe()).for_each(drop);
         }
         let (first, pause) = match &self.acceptance.probes {
-            Some(probes) if now >= probes.repeat_at => (probes.numbers.start, (2 * probes.pause).min(PAUSES.1)),
+            Some(probes) if now >= probes.repeat_at => (probes.numbers.start, (2 * probes.pause).min(PAUSE_MAX)),
             Some(probes) if self.targets.len() > probes.targets => (probes.numbers.start, probes.pause),
             Some(probes) => return probes.repeat_at,
-            None => (FrameNumber(self.next_frame), PAUSES.0),
+            None => (FrameNumber(self.next_frame), PAUSE_MIN),
         };
         for target in self.targets.clone() {
             self.send_probe(now, target, Request::MachineStatus.encode());
         }
-        let (numbers, targets) = (first..FrameNumber(self.next_frame), self.targets.len());
-        self.acceptance.probes.insert(Probes { numbers, targets, repeat_at: now + pause, pause }).repeat_at
+        let numbers = first..FrameNumber(self.next_frame);
+        let repeat_at = now + pause;
+        self.acceptance.probes = Some(Probes { numbers, targets: self.targets.len(), repeat_at, pause });
+        repeat_at
     }
 }

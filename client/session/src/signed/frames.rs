@@ -66,6 +66,7 @@ impl SignedSession {
                 self.sign(now, frame);
                 rest = later;
             }
+            // Keep the allocation for the next flush.
             queued.clear();
             self.queued = queued;
             self.forget_useless_frames(now);
@@ -78,15 +79,22 @@ impl SignedSession {
     pub(super) fn queue(&mut self, target: Target, id: AttemptId, timeout: Micros, operation: Operation) {
         let ticket = if self.extras.is_empty() { None } else { self.ticket_of(id) };
         let extra = ticket.and_then(|ticket| self.extras.get(&ticket));
-        let request = match (operation, extra.and_then(|extra| extra.key.clone())) {
+        let key = extra.and_then(|extra| extra.key.clone());
+        let request = match (operation, key) {
             (Operation::Command(Command::Execute { session, sequence, acknowledged, body }), Some(key)) => {
                 Request::Keyed { session, sequence, acknowledged, key, body }.encode()
             }
             (Operation::Command(command), _) => command.encode(),
             (Operation::Read { body }, _) => body,
         };
-        let alone = ticket.filter(|_| extra.is_some_and(|extra| extra.needs_proof || extra.admin_sequence > 0));
+        let needs_own_frame = extra.is_some_and(|extra| extra.needs_proof || extra.admin_sequence > 0);
+        let alone = if needs_own_frame { ticket } else { None };
         self.queued.push(Queued { id, target, timeout, request, alone });
+    }
+
+    /// Returns true if the frame was sent to `target`, and still waits for receipts.
+    pub(super) fn is_outstanding(&self, number: FrameNumber, target: Target) -> bool {
+        self.sent.get(&number).is_some_and(|sent| sent.target == target)
     }
 
     pub(super) fn ticket_of(&self, id: AttemptId) -> Option<Ticket> {
@@ -102,30 +110,42 @@ impl SignedSession {
     fn drop_superseded(&mut self, now: Micros) {
         loop {
             let current = &self.session.current;
-            let ids: Vec<_> = self.queued.extract_if(.., |it| !current.contains(&it.id)).map(|it| it.id).collect();
+            let superseded = self.queued.extract_if(.., |queued| !current.contains(&queued.id));
+            let ids: Vec<_> = superseded.map(|queued| queued.id).collect();
             if ids.is_empty() {
                 return;
             }
+            // This step of the session can queue and supersede further attempts.
             self.advance(now, Input::Unsent { ids });
         }
     }
 
     /// Returns how many of the first attempts share a frame.
     fn frame_length(&self, queued: &[Queued]) -> usize {
-        let (mut bytes, bytes_max) = (Frame::OVERHEAD, self.options.frame_bytes.min(FRAME_BYTES_MAX));
-        let fits = |next: &&Queued| {
+        let bytes_max = self.options.frame_bytes.min(FRAME_BYTES_MAX);
+        let requests_max = self.options.frame_requests_max.min(FRAME_REQUESTS_MAX);
+        let mut bytes = Frame::OVERHEAD;
+        let mut length = 0;
+        for next in queued.iter().take(requests_max) {
             bytes += 4 + next.request.len();
-            bytes <= bytes_max && next.alone.is_none()
-        };
-        queued.iter().take(self.options.frame_requests_max.min(FRAME_REQUESTS_MAX)).take_while(fits).count().max(1)
+            if bytes > bytes_max || next.alone.is_some() {
+                break;
+            }
+            length += 1;
+        }
+        // A first request that is too large, or must be alone, gets a frame of its own.
+        length.max(1)
     }
 
     fn sign(&mut self, now: Micros, queued: &[Queued]) {
         let Queued { target, alone, .. } = queued[0];
-        let admin_sequence = alone.and_then(|ticket| self.extras.get_mut(&ticket)).map_or(0, |extra| {
+        let mut admin_sequence = 0;
+        if let Some(ticket) = alone
+            && let Some(extra) = self.extras.get_mut(&ticket)
+        {
             extra.is_signed = true;
-            extra.admin_sequence
-        });
+            admin_sequence = extra.admin_sequence;
+        }
         let requests: Vec<Bytes> = queued.iter().map(|queued| queued.request.clone()).collect();
         let attempts: Vec<AttemptId> = queued.iter().map(|queued| queued.id).collect();
         // Whatever a replica says about the frame, it can execute it at any later time.
@@ -136,10 +156,11 @@ impl SignedSession {
                 write.maybe_proposed = true;
             }
         }
-        let timeout = queued.iter().map(|queued| queued.timeout).fold(self.options.session.attempt_timeout, u64::max);
+        let longest_timeout = queued.iter().map(|queued| queued.timeout).max().unwrap_or(0);
+        let timeout = longest_timeout.max(self.options.session.attempt_timeout);
         let (number, sent) = self.send(now, target, timeout, admin_sequence, &requests);
         self.sent.insert(number, Sent { attempts, alone, ..sent });
-        self.pace.sent(now, target, number);
+        self.latency_tracker.sent(now, target, number);
     }
 
     pub(super) fn send_probe(&mut self, now: Micros, target: Target, request: Bytes) {
@@ -157,35 +178,34 @@ impl SignedSession {
         requests: &[Bytes],
     ) -> (FrameNumber, Sent) {
         let number = self.next_number();
-        let nonce = Digest::of_parts(&[b"lockstep frame nonce", &self.options.secret, &number.0.to_be_bytes()]);
-        let nonce = Frame::nonce(self.seen, *nonce.as_bytes().first_chunk().expect("a digest has 32 bytes"));
+        let digest = Digest::of_parts(&[b"lockstep frame nonce", &self.options.secret, &number.0.to_be_bytes()]);
+        let random = *digest.as_bytes().first_chunk().expect("a digest has 32 bytes");
+        let nonce = Frame::nonce(self.seen, random);
         let frame = Frame::sign(self.service, &*self.signer, nonce, admin_sequence, requests)
             .expect("the size of each request was checked when it was submitted");
         self.out.push(SignedAction::Send { target, number, timeout, frame: frame.clone() });
-        let (epoch, attempts) = (self.history.newest().epoch(), Vec::new());
-        (
-            number,
-            Sent {
-                target,
-                frame,
-                attempts,
-                verified: 0,
-                answered: 0,
-                epoch,
-                admin_sequence,
-                alone: None,
-                sent_at: now,
-            },
-        )
+        let sent = Sent {
+            target,
+            frame,
+            attempts: Vec::new(),
+            verified: 0,
+            answered: 0,
+            epoch: self.history.newest().epoch(),
+            admin_sequence,
+            alone: None,
+            sent_at: now,
+        };
+        (number, sent)
     }
 
     /// Bounds the memory for frames that a replica never answers. The slack keeps the search rare.
     fn forget_useless_frames(&mut self, now: Micros) {
-        let (attempts, repeat_after) = (&self.session.attempts, self.session.repeat_after);
-        if self.sent.len() > 2 * attempts.len() + 16 {
-            let is_recent_probe = |sent: &Sent| sent.is_probe() && now < sent.sent_at + repeat_after;
-            self.sent
-                .retain(|_, sent| is_recent_probe(sent) || sent.attempts.iter().any(|id| attempts.contains_key(id)));
+        let attempts = &self.session.attempts;
+        if self.sent.len() <= 2 * attempts.len() + 16 {
+            return;
         }
+        let is_recent_probe = |sent: &Sent| sent.is_probe() && now < sent.sent_at + self.session.repeat_after;
+        let is_awaited = |sent: &Sent| sent.attempts.iter().any(|id| attempts.contains_key(id));
+        self.sent.retain(|_, sent| is_recent_probe(sent) || is_awaited(sent));
     }
 }

@@ -40,12 +40,12 @@
 //! | `survey` | Asking the endpoints for membership changes |
 //! | `acceptance` | Holding valid receipts until their epoch is known to be current |
 //! | `outcomes` | Turning proven outcomes and hints into answers for the session |
-//! | `pace` | Telling a slow replica from a slow service, and leaving it |
+//! | `latency` | Telling a slow replica from a slow service, and leaving it |
 
 mod acceptance;
 mod frames;
+mod latency;
 mod outcomes;
-mod pace;
 mod receipts;
 mod survey;
 
@@ -64,7 +64,7 @@ use thiserror::Error;
 
 use self::acceptance::Acceptance;
 use self::frames::{Queued, Sent};
-use self::pace::{Pace, REPEAT_TIMEOUTS};
+use self::latency::{LatencyTracker, REPEAT_TIMEOUTS};
 use self::receipts::Postponed;
 use self::survey::Survey;
 use crate::{Action, Input, Micros, Options, Outcome, Rejection, Session, Target, Ticket, UnknownReason};
@@ -291,12 +291,12 @@ pub struct SignedSession {
     seen: Height,
     postponed: BTreeMap<Target, Postponed>,
     /// The replicas that have called the key unauthorized since the last valid receipt.
-    doubters: BTreeSet<Target>,
+    unauthorized_by: BTreeSet<Target>,
     /// The targets that only a replica has named.
     suggested: BTreeSet<Target>,
     survey: Survey,
     acceptance: Acceptance,
-    pace: Pace,
+    latency_tracker: LatencyTracker,
     out: Vec<SignedAction>,
 }
 
@@ -327,11 +327,11 @@ impl SignedSession {
             verified: None,
             seen: Height::ZERO,
             postponed: BTreeMap::new(),
-            doubters: BTreeSet::new(),
+            unauthorized_by: BTreeSet::new(),
             suggested: BTreeSet::new(),
             survey: Survey::new(Epoch::FIRST),
             acceptance: Acceptance::default(),
-            pace: Pace::default(),
+            latency_tracker: LatencyTracker::default(),
             out: Vec::new(),
         }
     }
@@ -384,7 +384,8 @@ impl SignedSession {
                 self.sent.retain(|_, sent| sent.target != target);
                 self.postponed.remove(&target);
                 self.survey.forget(target);
-                let unsent = self.queued.extract_if(.., |queued| queued.target == target).map(|it| it.id).collect();
+                let unsigned = self.queued.extract_if(.., |queued| queued.target == target);
+                let unsent = unsigned.map(|queued| queued.id).collect();
                 self.advance(now, Input::Disconnected { target, unsent });
             }
             Input::Resolve { .. } | Input::Forget { .. } | Input::Close { .. } | Input::Expire | Input::Tick => {
@@ -421,7 +422,9 @@ impl SignedSession {
             Submission::Read(request) => Input::SubmitRead { ticket, body: request.encode(), deadline },
             // The inner session retries a read without a sequence number, which is what an admin request needs.
             Submission::Control { request, sequence } => {
-                extra.admin_sequence = sequence.map_or(0, |sequence| self.next_admin_sequence(sequence));
+                if let Some(sequence) = sequence {
+                    extra.admin_sequence = self.next_admin_sequence(sequence);
+                }
                 Input::SubmitRead { ticket, body: request, deadline }
             }
             Submission::Admin { request, sequence } => {
@@ -465,15 +468,16 @@ impl SignedSession {
             Submission::Control { request, .. } => request.len(),
             Submission::Read(request) | Submission::Admin { request, .. } => request.encode().len(),
         };
-        match bytes {
-            0..=REQUEST_BYTES_MAX => Ok(()),
-            _ => invalid(format!("the request has {bytes} bytes; the limit is {REQUEST_BYTES_MAX}")),
+        if bytes > REQUEST_BYTES_MAX {
+            return invalid(format!("the request has {bytes} bytes; the limit is {REQUEST_BYTES_MAX}"));
         }
+        Ok(())
     }
 
     fn next_number(&mut self) -> FrameNumber {
+        let number = FrameNumber(self.next_frame);
         self.next_frame += 1;
-        FrameNumber(self.next_frame - 1)
+        number
     }
 
     /// Steps the inner session.
@@ -489,6 +493,7 @@ impl SignedSession {
                 Action::Complete { ticket, mut outcome } => {
                     let extra = self.extras.remove(&ticket).unwrap_or_default();
                     let is_unanswered = matches!(outcome, Outcome::Rejected { reason: Rejection::Unanswered });
+                    // The inner session treats an admin request as a read, but a signed one may still be executed.
                     if is_unanswered && extra.admin_sequence > 0 && extra.is_signed {
                         outcome = Outcome::Unknown { reason: UnknownReason::Forgotten };
                     }

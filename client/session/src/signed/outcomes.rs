@@ -5,23 +5,25 @@ use lockstep_proof::Receipt;
 use lockstep_types::{Epoch, Failure, FailureCode, Outcome as LogOutcome};
 
 use super::{FrameNumber, Hint, Proof, SignedSession, not_authorized};
-use crate::session::{Closing, Subject, complete};
+use crate::session::{Attempt, Closing, Subject, complete};
 use crate::{Answer, AttemptId, Input, Micros, Outcome, Refusal, RefusalKind, Target, Ticket, UnknownReason};
 
 impl SignedSession {
     /// Answers the attempts that an accepted receipt covers.
     pub(super) fn on_proven(&mut self, now: Micros, number: FrameNumber, receipt: Receipt) {
         let mut sent = self.sent.remove(&number).expect("the receipt was checked against its frame");
-        self.doubters.clear();
+        self.unauthorized_by.clear();
         self.seen = receipt.statement.height;
         let proof = sent.alone.map(|ticket| (ticket, self.proof(sent.frame.requests()[0].clone(), &receipt)));
         for reply in receipt.replies {
             let id = sent.attempts[sent.answered];
             sent.answered += 1;
             let Some(answer) = self.answer(id, sent.admin_sequence, reply.outcome) else { continue };
-            if let (Some((ticket, proof)), Answer::Outcome(LogOutcome::Replied { .. } | LogOutcome::Failed { .. })) =
-                (&proof, &answer)
-                && let Some(extra) = self.extras.get_mut(ticket).filter(|extra| extra.needs_proof)
+            let is_provable = matches!(answer, Answer::Outcome(LogOutcome::Replied { .. } | LogOutcome::Failed { .. }));
+            if is_provable
+                && let Some((ticket, proof)) = &proof
+                && let Some(extra) = self.extras.get_mut(ticket)
+                && extra.needs_proof
             {
                 extra.proof = Some(Box::new(proof.clone()));
             }
@@ -33,15 +35,18 @@ impl SignedSession {
     }
 
     fn proof(&self, request: Bytes, receipt: &Receipt) -> Proof {
-        let changes = self.history.changes_from(Epoch::FIRST).iter();
-        let changes = changes.take_while(|change| change.header.epoch < receipt.statement.epoch).cloned().collect();
+        let all_changes = self.history.changes_from(Epoch::FIRST);
+        let earlier = all_changes.iter().take_while(|change| change.header.epoch < receipt.statement.epoch);
+        let changes = earlier.cloned().collect();
         Proof { request, receipt: receipt.clone(), changes }
     }
 
     /// Returns the answer that an outcome justifies, or `None` if the session does not wait for the attempt any more.
     fn answer(&mut self, id: AttemptId, admin_sequence: u64, outcome: LogOutcome) -> Option<Answer> {
-        let attempt = self.session.attempts.get(&id).filter(|_| self.session.closing != Closing::Ended)?;
-        let (subject, acknowledged) = (attempt.subject, attempt.acknowledged);
+        if self.session.closing == Closing::Ended {
+            return None;
+        }
+        let &Attempt { subject, acknowledged, .. } = self.session.attempts.get(&id)?;
         let failure = match &outcome {
             LogOutcome::Failed { failure } => Some(failure.code),
             _ => None,
@@ -76,8 +81,9 @@ impl SignedSession {
 
     fn admin_answer(&mut self, ticket: Ticket, signed_with: u64, outcome: LogOutcome) -> Answer {
         // Only a receipt for the request's highest number shows that none of its frames can be executed later.
-        let Some(extra) = self.extras.get_mut(&ticket).filter(|extra| extra.admin_sequence == signed_with) else {
-            return refused(RefusalKind::Unavailable);
+        let extra = match self.extras.get_mut(&ticket) {
+            Some(extra) if extra.admin_sequence == signed_with => extra,
+            Some(_) | None => return refused(RefusalKind::Unavailable),
         };
         match outcome {
             LogOutcome::Failed { failure: Failure { code: FailureCode::Superseded, detail } } => {
@@ -93,28 +99,42 @@ impl SignedSession {
     }
 
     pub(super) fn on_recalled(&mut self, target: Target, number: FrameNumber, indices: &[u32]) {
-        let Some(sent) = self.sent.get(&number).filter(|sent| sent.target == target) else { return };
-        for id in indices.iter().take(sent.attempts.len()).filter_map(|index| sent.attempts.get(*index as usize)) {
-            if let Some(extra) = self.ticket_of(*id).and_then(|ticket| self.extras.get_mut(&ticket)) {
+        let Some(sent) = self.sent.get(&number) else { return };
+        if sent.target != target {
+            return;
+        }
+        // The indices are not trusted, so there may be too many, and any may be out of range.
+        for &index in indices.iter().take(sent.attempts.len()) {
+            let Some(&id) = sent.attempts.get(index as usize) else { continue };
+            let Some(ticket) = self.ticket_of(id) else { continue };
+            if let Some(extra) = self.extras.get_mut(&ticket) {
                 extra.is_recalled = extra.key.is_some();
             }
         }
     }
 
     pub(super) fn on_hint(&mut self, now: Micros, target: Target, number: FrameNumber, hint: Hint) {
-        if self.sent.get(&number).is_none_or(|sent| sent.target != target) {
+        if !self.is_outstanding(number, target) {
             return;
         }
         let kind = if hint == Hint::Unavailable { RefusalKind::Unavailable } else { RefusalKind::Foreign };
         self.refuse_frame(now, number, kind);
         if hint == Hint::Unauthorized && self.session.closing != Closing::Ended {
-            self.doubters.insert(target);
-            let are_all = !self.is_connecting && self.targets.iter().all(|target| self.doubters.contains(target));
-            let are_many = self.doubters.difference(&self.suggested).count() > self.history.newest().liars_max();
-            // An earlier epoch may have a smaller f.
-            if are_all || (are_many && self.survey.is_current(now)) {
-                self.give_up(now);
-            }
+            self.on_unauthorized(now, target);
+        }
+    }
+
+    /// Gives up once all replicas, or more than f, have called the key unauthorized.
+    fn on_unauthorized(&mut self, now: Micros, target: Target) {
+        self.unauthorized_by.insert(target);
+        let are_all = !self.is_connecting && self.targets.iter().all(|target| self.unauthorized_by.contains(target));
+        // Suggested targets may all be aliases of one replica.
+        let configured_count = self.unauthorized_by.difference(&self.suggested).count();
+        // An earlier epoch may have a smaller f.
+        let includes_correct_replica =
+            configured_count > self.history.newest().liars_max() && self.survey.is_current(now);
+        if are_all || includes_correct_replica {
+            self.give_up(now);
         }
     }
 
@@ -128,11 +148,12 @@ impl SignedSession {
 
     /// Completes every request, because the key is not authorized. Later requests ask the replicas again.
     fn give_up(&mut self, now: Micros) {
-        self.doubters.clear();
+        self.unauthorized_by.clear();
         self.lose_session();
         self.reject_unsent_writes();
         let mut actions = Vec::new();
-        for ticket in self.session.reads.keys().copied().collect::<Vec<_>>() {
+        let reads: Vec<Ticket> = self.session.reads.keys().copied().collect();
+        for ticket in reads {
             // No answer has ended the read's attempt.
             self.session.drop_subject(Subject::Read(ticket));
             self.session.read_done(ticket, Outcome::Rejected { reason: not_authorized() }, &mut actions);

@@ -22,9 +22,15 @@ pub(super) struct Postponed {
     bytes: usize,
 }
 
+impl Postponed {
+    fn has_receipt_for(&self, number: FrameNumber) -> bool {
+        self.receipts.iter().any(|(frame, _)| *frame == number)
+    }
+}
+
 impl SignedSession {
     pub(super) fn on_receipt(&mut self, now: Micros, target: Target, number: FrameNumber, bytes: Bytes) {
-        if self.sent.get(&number).is_none_or(|sent| sent.target != target) {
+        if !self.is_outstanding(number, target) {
             return;
         }
         let receipt = match Receipt::decode(bytes.clone()) {
@@ -32,7 +38,7 @@ impl SignedSession {
             Err(error) => return self.refuse_receipt(now, target, number, error.into()),
         };
         // The receipts of a frame must stay in order, even if another replica has proven the epoch in the meantime.
-        let is_behind = self.postponed.get(&target).is_some_and(|it| it.receipts.iter().any(|(of, _)| *of == number));
+        let is_behind = self.postponed.get(&target).is_some_and(|postponed| postponed.has_receipt_for(number));
         if is_behind || receipt.statement.epoch > self.history.newest().epoch() {
             return self.postpone(now, target, number, receipt.statement.epoch, bytes);
         }
@@ -52,11 +58,19 @@ impl SignedSession {
         if !is_next {
             return Err(InvalidReceipt::OtherRequests);
         }
+
+        // A frame cannot be executed in an epoch that had ended when it was signed.
         let found = receipt.statement.epoch;
-        let configuration = self.history.configuration(found).filter(|_| found >= sent.epoch);
-        receipt.check(configuration.ok_or(ProofError::Epoch { found, expected: sent.epoch })?)?;
+        let configuration = match self.history.configuration(found) {
+            Some(configuration) if found >= sent.epoch => configuration,
+            Some(_) | None => return Err(ProofError::Epoch { found, expected: sent.epoch }.into()),
+        };
+        receipt.check(configuration)?;
+
+        // The receipts of one block arrive together, so their signatures are verified only once.
         if let Some((statement, signatures)) = &self.verified
-            && (statement, signatures) == (&receipt.statement, &receipt.signatures)
+            && *statement == receipt.statement
+            && *signatures == receipt.signatures
         {
             return Ok(receipt);
         }
@@ -89,7 +103,8 @@ impl SignedSession {
         if !is_known && (asked < arrived || matches!(page, Page::More)) {
             return self.ask(now, target, now);
         }
-        for (number, receipt) in self.postponed.remove(&target).into_iter().flat_map(|it| it.receipts) {
+        let Some(postponed) = self.postponed.remove(&target) else { return };
+        for (number, receipt) in postponed.receipts {
             match &page {
                 _ if is_known => self.on_receipt(now, target, number, receipt),
                 Page::Last => self.refuse_receipt(now, target, number, InvalidReceipt::UnprovenEpoch(epoch)),

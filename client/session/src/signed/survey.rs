@@ -12,6 +12,14 @@
 //! Each replica is asked from the *settled* epoch, and not from the newest one. A quorum of old keys could otherwise
 //! invent a longer history, which the correct replicas would never get to contradict. For the same reason, a busy
 //! session that learns of a change starts a full survey, and waits for it like a new session.
+//!
+//! For example, a new session has four endpoints:
+//!
+//! | Time | Event | The survey |
+//! |---|---|---|
+//! | 0 ms | The session asks all four | Would wait until 2,000 ms |
+//! | 10 ms | Three have answered that they know no change | Waits until 500 ms, because at most a third is missing |
+//! | 500 ms | The fourth is still silent | Ends. It is current until 2,500 ms, and the next is due at 1,500 ms |
 
 use std::collections::BTreeMap;
 
@@ -78,10 +86,9 @@ pub(super) enum Page {
 
 impl Survey {
     pub fn new(settled: Epoch) -> Self {
-        let (questions, announced) = Default::default();
         Survey {
-            questions,
-            announced,
+            questions: BTreeMap::new(),
+            announced: BTreeMap::new(),
             untried: 0,
             since: None,
             due_at: 0,
@@ -116,7 +123,8 @@ impl SignedSession {
 
     /// Returns the history, unless an endpoint may still contradict it. Only such a history may be stored.
     pub fn settled_history(&self) -> Option<&History> {
-        (self.survey.settled == self.history.newest().epoch() && self.survey.fork.is_none()).then_some(&self.history)
+        let is_settled = self.survey.settled == self.history.newest().epoch() && self.survey.fork.is_none();
+        if is_settled { Some(&self.history) } else { None }
     }
 
     pub(super) fn start_survey_if_due(&mut self, now: Micros) {
@@ -126,12 +134,15 @@ impl SignedSession {
         self.survey.since = Some(now);
         let is_current = self.survey.is_current(now);
         if is_current {
+            // A busy session goes on accepting receipts while this survey runs.
             self.survey.current_until = now + WAIT_FOR_MANY;
         }
         if !is_current || now >= self.survey.full_at {
             self.survey.full_at = now + FULL_SURVEY_PAUSE;
             return self.on_targets(now, &[]);
         }
+
+        // A replica that announces its epochs, and has announced nothing new, has nothing to add.
         let without_news = self.survey.announced.iter().filter(|(_, epoch)| **epoch <= self.survey.settled);
         let without_news: Vec<Target> = without_news.map(|(target, _)| *target).collect();
         self.on_targets(now, &without_news);
@@ -141,7 +152,7 @@ impl SignedSession {
     /// Asks a replica at once if the last survey may have skipped it. Further announcements cause no further questions.
     pub(super) fn on_announced(&mut self, now: Micros, target: Target, epoch: Epoch) {
         let highest = self.survey.announced.entry(target).or_insert(epoch);
-        let is_news = (*highest..epoch).contains(&self.survey.settled);
+        let is_news = *highest <= self.survey.settled && self.survey.settled < epoch;
         *highest = epoch.max(*highest);
         if is_news && self.survey.is_current(now) {
             self.ask(now, target, now);
@@ -164,17 +175,29 @@ impl SignedSession {
         let since = (*since)?;
         let configured = || self.targets.iter().filter(|target| !self.suggested.contains(target));
         let missing = untried + configured().filter(|target| questions.contains_key(target)).count();
-        let wait = if 3 * missing <= untried + configured().count() { WAIT_FOR_FEW } else { WAIT_FOR_MANY };
-        let starts = questions.values().map(|question| question.since.min(since));
-        Some(starts.chain((*untried > 0).then_some(since)).max().map_or(since, |start| start + wait))
+        let total = untried + configured().count();
+        let wait = if 3 * missing <= total { WAIT_FOR_FEW } else { WAIT_FOR_MANY };
+
+        // An untried endpoint has no question yet, so its wait starts with the survey.
+        if *untried > 0 {
+            return Some(since + wait);
+        }
+        // A question from an earlier survey keeps its start, so that this one does not wait for it again.
+        let latest_start = questions.values().map(|question| question.since.min(since)).max();
+        match latest_start {
+            Some(start) => Some(start + wait),
+            // Nobody owes an answer.
+            None => Some(since),
+        }
     }
 
     pub(super) fn end_survey_if_due(&mut self, now: Micros) {
         let is_over = self.survey_deadline().is_some_and(|deadline| now >= deadline);
-        if let Some(since) = self.survey.since.take_if(|_| is_over) {
+        if is_over && let Some(since) = self.survey.since.take() {
             // The session may have been idle or suspended since then.
             let ended = now.min(since + WAIT_FOR_MANY);
-            (self.survey.due_at, self.survey.current_until) = (ended + SURVEY_PAUSE, ended + SURVEY_LIFETIME);
+            self.survey.due_at = ended + SURVEY_PAUSE;
+            self.survey.current_until = ended + SURVEY_LIFETIME;
         }
         if self.survey.is_current(now) {
             self.survey.settled = self.history.newest().epoch();
@@ -183,7 +206,9 @@ impl SignedSession {
 
     /// Asks a replica for its changes, unless it still owes an answer.
     pub(super) fn ask(&mut self, now: Micros, target: Target, since: Micros) {
-        if self.survey.questions.get(&target).is_none_or(|question| now >= question.since + QUESTION_TIMEOUT) {
+        let question = self.survey.questions.get(&target);
+        let owes_answer = question.is_some_and(|question| now < question.since + QUESTION_TIMEOUT);
+        if !owes_answer {
             self.ask_from(target, self.survey.settled, since);
         }
     }
@@ -196,17 +221,22 @@ impl SignedSession {
 
     pub(super) fn on_epochs(&mut self, now: Micros, target: Target, number: FrameNumber, changes: Option<Vec<Bytes>>) {
         self.end_survey_if_due(now);
-        let Some(&question) = self.survey.questions.get(&target).filter(|it| it.number == number) else { return };
+        let Some(&question) = self.survey.questions.get(&target) else { return };
+        if question.number != number {
+            return;
+        }
         self.survey.questions.remove(&target);
         let known = self.history.newest().epoch();
         let page = match changes.map(|changes| self.learn(question.epoch, changes)) {
             Some(Ok(next)) if next == question.epoch => Page::Last,
             Some(Ok(next)) => {
                 // A long history gets the time that it needs, but repeating known changes gains a replica none.
-                if next > known {
-                    self.survey.since = self.survey.since.and(Some(now));
+                let has_new_changes = next > known;
+                if has_new_changes && self.survey.since.is_some() {
+                    self.survey.since = Some(now);
                 }
-                self.ask_from(target, next, if next > known { now } else { question.since });
+                let since = if has_new_changes { now } else { question.since };
+                self.ask_from(target, next, since);
                 Page::More
             }
             Some(Err(InvalidReceipt::Proof(fork @ ProofError::Fork { .. }))) => {
@@ -218,7 +248,8 @@ impl SignedSession {
         };
         if self.history.newest().epoch() > known && self.survey.is_current(now) {
             // The other replicas have had no chance to contradict the change.
-            (self.survey.since, self.survey.current_until) = (Some(now), 0);
+            self.survey.since = Some(now);
+            self.survey.current_until = 0;
             self.on_targets(now, &[target]);
         }
         self.resume(now, target, number, page);
