@@ -30,10 +30,20 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let grpc = env::var_os("CARGO_FEATURE_GRPC").is_some();
     // The peer service uses a different codec, so a second pass generates it and reuses the messages of the first.
-    let (mut others, mut peer) = (files.clone(), files);
     let is_peer = |name: &str| name == "lockstep/v1/peer.proto";
-    others.file.iter_mut().filter(|file| !grpc || is_peer(file.name())).for_each(|file| file.service.clear());
-    peer.file.iter_mut().filter(|file| !is_peer(file.name())).for_each(|file| file.service.clear());
+    let mut others = files.clone();
+    for file in &mut others.file {
+        if !grpc || is_peer(file.name()) {
+            file.service.clear();
+        }
+    }
+    let mut peer = files;
+    for file in &mut peer.file {
+        if !is_peer(file.name()) {
+            file.service.clear();
+        }
+    }
+
     let generator = || tonic_prost_build::configure().emit_rerun_if_changed(false);
     generator()
         .bytes(".")

@@ -33,7 +33,9 @@ const MEMBERS: [&str; 8] = ["alg", "crv", "e", "kid", "kty", "n", "x", "y"];
 /// Returns the URL of an issuer's discovery document. The caller decides whether it accepts `http`.
 pub fn url(issuer: &str) -> Result<String, String> {
     let rest = issuer.strip_prefix("https://").or_else(|| issuer.strip_prefix("http://"));
-    if rest.is_none_or(|rest| rest.is_empty() || rest.starts_with('/') || rest.contains(['?', '#'])) {
+    let has_host = rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
+    let has_query_or_fragment = issuer.contains(['?', '#']);
+    if !has_host || has_query_or_fragment {
         return Err(format!("the issuer {} is not an https URL without a query or fragment", quoted(issuer)));
     }
     Ok(format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')))
@@ -75,11 +77,14 @@ pub fn issuer(document: &[u8]) -> Result<String, String> {
 pub fn keys_url(issuer: &str, document: &[u8]) -> Result<String, String> {
     let named = self::issuer(document)?;
     if named != issuer {
-        let (named, issuer) = (quoted(&named), quoted(issuer));
+        let named = quoted(&named);
+        let issuer = quoted(issuer);
         return Err(format!("the provider calls itself {named}, not {issuer}; the two must be exactly equal"));
     }
     let url = member(document, "jwks_uri")?;
-    if url.starts_with("https://") || url.starts_with("http://") && issuer.starts_with("http://") {
+    // The keys may come in plaintext only if the discovery document did too.
+    let are_both_plaintext = url.starts_with("http://") && issuer.starts_with("http://");
+    if url.starts_with("https://") || are_both_plaintext {
         Ok(url)
     } else {
         Err(format!("the provider's jwks_uri {} is not an https URL", quoted(&url)))
@@ -88,7 +93,10 @@ pub fn keys_url(issuer: &str, document: &[u8]) -> Result<String, String> {
 
 fn member(document: &[u8], name: &str) -> Result<String, String> {
     let document: Value = parse_json(document).map_err(|why| format!("invalid discovery document: {why}"))?;
-    document[name].as_str().map(str::to_owned).ok_or_else(|| format!("the discovery document has no {name}"))
+    match document[name].as_str() {
+        Some(value) => Ok(value.to_owned()),
+        None => Err(format!("the discovery document has no {name}")),
+    }
 }
 
 /// Checks a fetched key set, and returns it for [`Issuer::keys`](crate::Issuer::keys).
@@ -97,11 +105,8 @@ fn member(document: &[u8], name: &str) -> Result<String, String> {
 /// the keys do.
 pub fn keys(set: &[u8]) -> Result<Value, String> {
     let set: Value = parse_json(set).map_err(|why| format!("invalid key set: {why}"))?;
-    let public = |jwk: &Value| {
-        let kept = MEMBERS.iter().filter_map(|name| Some(((*name).to_owned(), jwk[name].as_str()?.into())));
-        Value::Object(kept.collect::<Map<_, _>>())
-    };
-    let mut usable: Vec<Value> = members(&set).iter().filter(|jwk| Key::parse(jwk).is_some()).map(public).collect();
+    let usable = members(&set).iter().filter(|jwk| Key::parse(jwk).is_some());
+    let mut usable: Vec<Value> = usable.map(public_part).collect();
     usable.sort_by_cached_key(Value::to_string);
     usable.dedup();
     match usable.len() {
@@ -109,6 +114,17 @@ pub fn keys(set: &[u8]) -> Result<Value, String> {
         1..=KEYS_MAX => Ok(json!({ "keys": usable })),
         count => Err(format!("the key set has {count} keys, and the limit is {KEYS_MAX}")),
     }
+}
+
+/// Returns a key with only the [`MEMBERS`] that it has as strings.
+fn public_part(jwk: &Value) -> Value {
+    let mut kept = Map::new();
+    for name in MEMBERS {
+        if let Some(value) = jwk[name].as_str() {
+            kept.insert(name.to_owned(), value.into());
+        }
+    }
+    Value::Object(kept)
 }
 
 /// Fails if a result of [`keys`] is too large for the ConfigMap in which the operator stores it.

@@ -44,5 +44,6 @@ fn parse_json<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, String>
 fn quoted(text: &str) -> String {
     let mut characters = text.chars();
     let start: String = characters.by_ref().take(ISSUER_BYTES_MAX).flat_map(char::escape_default).collect();
-    format!("\"{start}{}\"", if characters.next().is_some() { "..." } else { "" })
+    let ellipsis = if characters.next().is_some() { "..." } else { "" };
+    format!("\"{start}{ellipsis}\"")
 }

@@ -16,14 +16,16 @@ pub fn normalize_origin(origin: &str) -> Result<String, String> {
 
 fn normalize(origin: &str) -> Result<String, &'static str> {
     const FORM: &str = "write it as SCHEME://HOST or SCHEME://HOST:PORT, such as https://app.example";
-    let consists_of = |text: &str, others: &str| {
-        !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || others.contains(it))
-    };
-    let (scheme, authority) = origin.split_once("://").filter(|(scheme, _)| consists_of(scheme, "+-.")).ok_or(FORM)?;
+    let (scheme, authority) = origin.split_once("://").ok_or(FORM)?;
+    if !consists_of(scheme, "+-.") {
+        return Err(FORM);
+    }
     let authority = authority.strip_suffix('/').unwrap_or(authority);
     if authority.contains(['/', '?', '#']) {
         return Err("an origin has no path, query or fragment");
     }
+
+    // An IPv6 address has colons too, but they are within brackets.
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !authority.ends_with(']') => (host, Some(port)),
         _ => (authority, None),
@@ -46,16 +48,26 @@ fn normalize(origin: &str) -> Result<String, &'static str> {
     Ok(format!("{scheme}://{host}{port}"))
 }
 
+/// Whether `text` is not empty, and has only ASCII letters, digits and the characters of `others`.
+fn consists_of(text: &str, others: &str) -> bool {
+    !text.is_empty() && text.chars().all(|character| character.is_ascii_alphanumeric() || others.contains(character))
+}
+
 fn parse_port(text: &str) -> Option<u16> {
-    text.parse().ok().filter(|port| *port != 0 && !text.starts_with('+'))
+    // `parse` would accept a sign.
+    if text.starts_with('+') {
+        return None;
+    }
+    text.parse().ok().filter(|port| *port != 0)
 }
 
 /// Whether the normalized origin `allowed` covers the value of an `Origin` header.
 pub(crate) fn covers(allowed: &str, origin: &str) -> bool {
-    match allowed.strip_suffix(":*") {
-        Some(host) => origin
-            .strip_prefix(host)
-            .is_some_and(|rest| rest.is_empty() || rest.strip_prefix(':').and_then(parse_port).is_some()),
-        None => allowed == "*" || allowed == origin,
+    let Some(scheme_and_host) = allowed.strip_suffix(":*") else { return allowed == "*" || allowed == origin };
+    let Some(rest) = origin.strip_prefix(scheme_and_host) else { return false };
+    match rest.strip_prefix(':') {
+        Some(port) => parse_port(port).is_some(),
+        // The origin has the default port, unless its host is a longer one.
+        None => rest.is_empty(),
     }
 }

@@ -83,7 +83,8 @@ impl Issuer {
             return Err(format!("the URL must have 1 to {ISSUER_BYTES_MAX} bytes"));
         }
         // A user's name is ISSUER#SUBJECT, and must have only one reading.
-        if self.url.contains(|it: char| it == '#' || it.is_whitespace() || it.is_control()) {
+        if self.url.contains(|character: char| character == '#' || character.is_whitespace() || character.is_control())
+        {
             return Err("the URL must not contain '#', spaces or control characters".to_owned());
         }
         if self.audiences.is_empty() {

@@ -56,8 +56,10 @@ impl TestIssuer {
 
     /// Returns the claims of a valid token: `iss`, `sub`, `aud` and `exp`.
     pub fn claims(&self, subject: &str, audience: &str, lifetime: Duration) -> Value {
-        let expires = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().saturating_add(lifetime);
-        let expires = expires.as_secs().saturating_add(u64::from(expires.subsec_nanos() > 0));
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let end = now.saturating_add(lifetime);
+        // Round up, so that the token is valid for its whole lifetime.
+        let expires = if end.subsec_nanos() > 0 { end.as_secs().saturating_add(1) } else { end.as_secs() };
         json!({"iss": self.url, "sub": subject, "aud": audience, "exp": expires})
     }
 
@@ -69,7 +71,8 @@ impl TestIssuer {
     /// Returns a token with exactly this header and these claims.
     pub fn sign_with_header(&self, header: &Value, claims: &Value) -> String {
         let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-        format!("{message}.{}", URL_SAFE_NO_PAD.encode(self.pair().sign(message.as_bytes())))
+        let signature = self.pair().sign(message.as_bytes());
+        format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature))
     }
 
     fn pair(&self) -> Ed25519KeyPair {

@@ -88,11 +88,16 @@ impl Verifier {
     /// Prepares the usable keys of each valid issuer.
     pub fn new(settings: &Settings) -> Self {
         crypto::install();
-        let issuers = settings.issuers.iter().filter(|issuer| issuer.check().is_ok()).map(|issuer| {
+        let mut issuers = BTreeMap::new();
+        for issuer in &settings.issuers {
+            if issuer.check().is_err() {
+                continue;
+            }
             let keys = keys::members(&issuer.keys).iter().filter_map(Key::parse).collect();
-            (issuer.url.clone(), Trusted { audiences: issuer.audiences.clone(), claims: issuer.claims.clone(), keys })
-        });
-        Self { issuers: issuers.collect() }
+            let trusted = Trusted { audiences: issuer.audiences.clone(), claims: issuer.claims.clone(), keys };
+            issuers.insert(issuer.url.clone(), trusted);
+        }
+        Self { issuers }
     }
 
     /// Returns the user whom `token` identifies now.
@@ -138,12 +143,8 @@ impl Trusted {
         validation.validate_exp = false;
         validation.set_required_spec_claims(&["aud"]);
         validation.set_audience(&self.audiences);
-        let fits = |key: &&Key| {
-            key.algorithms.contains(&parsed.algorithm)
-                && (parsed.key_id.is_none() || key.id.is_none() || key.id == parsed.key_id)
-        };
         let mut refusal = TokenError::UnknownKey;
-        for key in self.keys.iter().filter(fits).take(ATTEMPTS_MAX) {
+        for key in self.keys.iter().filter(|key| parsed.may_be_signed_with(key)).take(ATTEMPTS_MAX) {
             let Err(error) = jsonwebtoken::decode::<IgnoredAny>(token, &key.public, &validation) else {
                 return Ok(());
             };
@@ -172,27 +173,46 @@ impl Parsed {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(TokenError::Oversized(token.len()));
         }
-        let (header, claims, signature) = match token.splitn(6, '.').collect::<Vec<_>>()[..] {
+        let parts: Vec<&str> = token.splitn(6, '.').collect();
+        let (header, claims, signature) = match parts[..] {
             [header, claims, signature] => (header, claims, signature),
             [_, _, _, _, _] => return Err(TokenError::NotJwt("it is encrypted")),
             _ => return Err(TokenError::NotJwt("it does not have three parts, so it may be an opaque access token")),
         };
-        let object = |part: &str| {
-            serde_json::from_slice::<Value>(&URL_SAFE_NO_PAD.decode(part).ok()?).ok().filter(Value::is_object)
-        };
-        let header = object(header).ok_or(TokenError::NotJwt("its header is not a JSON object in base64url"))?;
-        let claims = object(claims).ok_or(TokenError::NotJwt("its payload is not a JSON object in base64url"))?;
+        let header = decode_object(header).ok_or(TokenError::NotJwt("its header is not a JSON object in base64url"))?;
+        let claims =
+            decode_object(claims).ok_or(TokenError::NotJwt("its payload is not a JSON object in base64url"))?;
         let name = header["alg"].as_str().ok_or(TokenError::NotJwt("its header has no algorithm"))?;
         if name.eq_ignore_ascii_case("none") || signature.is_empty() {
             return Err(TokenError::Unsigned);
         }
-        let algorithm = name.parse().ok().filter(|algorithm| keys::is_supported(*algorithm));
-        let algorithm = algorithm.ok_or_else(|| TokenError::Algorithm(name.to_owned()))?;
+        let algorithm = match name.parse() {
+            Ok(algorithm) if keys::is_supported(algorithm) => algorithm,
+            Ok(_) | Err(_) => return Err(TokenError::Algorithm(name.to_owned())),
+        };
         if !header["crit"].is_null() {
             return Err(TokenError::Critical);
         }
         Ok(Self { algorithm, key_id: header["kid"].as_str().map(str::to_owned), claims })
     }
+
+    /// Returns true if the key has the token's algorithm, and their ids do not differ. Either may lack an id.
+    fn may_be_signed_with(&self, key: &Key) -> bool {
+        if !key.algorithms.contains(&self.algorithm) {
+            return false;
+        }
+        match (&self.key_id, &key.id) {
+            (Some(wanted), Some(id)) => wanted == id,
+            _ => true,
+        }
+    }
+}
+
+/// Decodes a part of a token, which is a JSON object in base64url.
+fn decode_object(part: &str) -> Option<Value> {
+    let json = URL_SAFE_NO_PAD.decode(part).ok()?;
+    let value: Value = serde_json::from_slice(&json).ok()?;
+    if value.is_object() { Some(value) } else { None }
 }
 
 fn time(claims: &Value, name: &'static str) -> Result<SystemTime, TokenError> {
@@ -201,6 +221,9 @@ fn time(claims: &Value, name: &'static str) -> Result<SystemTime, TokenError> {
 }
 
 fn audiences(claim: &Value) -> String {
-    let list = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
+    let list = match claim {
+        Value::Array(list) => list.as_slice(),
+        single => std::slice::from_ref(single),
+    };
     list.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(", ")
 }

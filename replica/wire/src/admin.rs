@@ -368,6 +368,16 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Decodes a field in which 0 stands for an absent number.
+fn nonzero<T: Default + PartialEq>(number: T) -> Option<T> {
+    if number == T::default() { None } else { Some(number) }
+}
+
+/// Decodes a field in which an empty text stands for an absent one.
+fn nonempty(text: String) -> Option<String> {
+    if text.is_empty() { None } else { Some(text) }
+}
+
 impl TryFrom<v1::StatusResponse> for ReplicaStatus {
     type Error = WireError;
 
@@ -375,10 +385,12 @@ impl TryFrom<v1::StatusResponse> for ReplicaStatus {
         let role = v1::Role::try_from(status.role)
             .map_err(|_| WireError::Unknown { field: "role", value: status.role })?
             .into();
-        let genesis = (!status.genesis.is_empty())
-            .then(|| Genesis::decode(status.genesis))
-            .transpose()
-            .map_err(|error| WireError::Decode { field: "genesis", error })?;
+        let genesis = if status.genesis.is_empty() {
+            None
+        } else {
+            let decoded = Genesis::decode(status.genesis);
+            Some(decoded.map_err(|error| WireError::Decode { field: "genesis", error })?)
+        };
         let not_ready = match (status.ready, status.not_ready_reason) {
             (true, _) => None,
             (false, reason) if reason.is_empty() => Some("no reason given".to_owned()),
@@ -391,23 +403,23 @@ impl TryFrom<v1::StatusResponse> for ReplicaStatus {
             boot: status.boot,
             role,
             view: View::new(status.view_round, Slot::new(status.view_leader_slot)),
-            slot: (status.slot != 0).then(|| Slot::new(status.slot)),
-            epoch: (status.epoch != 0).then(|| Epoch::new(status.epoch)),
+            slot: nonzero(status.slot).map(Slot::new),
+            epoch: nonzero(status.epoch).map(Epoch::new),
             leader: convert::optional_replica_id("leader_id", &status.leader_id)?,
             head: Height::new(status.head),
             committed: Height::new(status.committed),
             applied: Height::new(status.applied),
-            leader_head: (status.leader_head != 0).then(|| Height::new(status.leader_head)),
+            leader_head: nonzero(status.leader_head).map(Height::new),
             leader_heard: status.leader_heard_ms.map(Duration::from_millis),
             not_ready,
             genesis,
             members: status.members.into_iter().map(MemberStatus::try_from).collect::<Result<_, _>>()?,
-            digest: (!status.digest.is_empty()).then(|| convert::digest("digest", &status.digest)).transpose()?,
+            digest: if status.digest.is_empty() { None } else { Some(convert::digest("digest", &status.digest)?) },
             state_machine: status.state_machine,
             uptime: Duration::from_millis(status.uptime_ms),
             membership: status.membership.map(Membership::try_from).transpose()?,
             snapshots: status.snapshots.map(SnapshotsStatus::from).unwrap_or_default(),
-            retired: (!status.retired.is_empty()).then_some(status.retired),
+            retired: nonempty(status.retired),
             divergence: status.divergence.map(Divergence::try_from).transpose()?,
         })
     }
@@ -436,17 +448,16 @@ impl From<SnapshotsStatus> for v1::SnapshotsStatus {
 
 impl From<v1::SnapshotsStatus> for SnapshotsStatus {
     fn from(status: v1::SnapshotsStatus) -> Self {
-        let height = |height: u64| (height != 0).then(|| Height::new(height));
         SnapshotsStatus {
-            newest: height(status.height),
-            agreed: height(status.agreed_height),
+            newest: nonzero(status.height).map(Height::new),
+            agreed: nonzero(status.agreed_height).map(Height::new),
             log_begins_above: Height::new(status.log_begins_above),
             fetching: status.fetching.map(|fetch| SnapshotFetch {
                 height: Height::new(fetch.height),
                 chunks: fetch.chunks,
                 of: fetch.of,
             }),
-            trouble: Some(status.trouble).filter(|trouble| !trouble.is_empty()),
+            trouble: nonempty(status.trouble),
             taken: status.taken,
             left_out: status.left_out,
             installed: status.installed,

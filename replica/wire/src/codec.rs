@@ -88,11 +88,13 @@ fn check_fields(message: &[u8]) -> Result<(), Status> {
 
 /// Returns true if `bytes` starts with more than [`FIELDS_MAX`] well-formed fields.
 fn has_too_many_fields(mut bytes: &[u8]) -> bool {
-    let mut skip = || {
-        let (tag, wire_type) = decode_key(&mut bytes).ok()?;
-        skip_field(wire_type, tag, &mut bytes, DecodeContext::default()).ok()
-    };
-    (0..=FIELDS_MAX).all(|_| skip().is_some())
+    for _ in 0..=FIELDS_MAX {
+        let Ok((tag, wire_type)) = decode_key(&mut bytes) else { return false };
+        if skip_field(wire_type, tag, &mut bytes, DecodeContext::default()).is_err() {
+            return false;
+        }
+    }
+    true
 }
 
 #[cfg(test)]

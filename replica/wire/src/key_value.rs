@@ -83,11 +83,10 @@ fn operation(operation: v1::TransactionOperation) -> Result<KvOperation, WireErr
 
 impl From<Option<Versioned>> for v1::GetResponse {
     fn from(found: Option<Versioned>) -> Self {
-        found.map_or_else(v1::GetResponse::default, |Versioned { value, version }| v1::GetResponse {
-            found: true,
-            value,
-            version,
-        })
+        match found {
+            Some(Versioned { value, version }) => v1::GetResponse { found: true, value, version },
+            None => v1::GetResponse::default(),
+        }
     }
 }
 
@@ -101,12 +100,12 @@ impl From<Page> for v1::ScanResponse {
 impl From<TransactionReply> for v1::TransactionResponse {
     fn from(transaction: TransactionReply) -> Self {
         use v1::operation_response::Response as Wire;
-        let response = |reply| match reply {
+        let to_wire = |reply| match reply {
             OperationReply::Put { version } => Wire::Put(v1::PutResponse { version }),
             OperationReply::Get { found } => Wire::Get(found.into()),
             OperationReply::Delete { deleted } => Wire::Delete(v1::DeleteResponse { deleted }),
         };
-        let response = |reply| v1::OperationResponse { response: Some(response(reply)) };
+        let response = |reply| v1::OperationResponse { response: Some(to_wire(reply)) };
         v1::TransactionResponse {
             held: transaction.held,
             responses: transaction.replies.into_iter().map(response).collect(),

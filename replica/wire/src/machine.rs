@@ -59,10 +59,10 @@ impl From<CodeLimits> for v1::CodeLimits {
 impl From<v1::CodeLimits> for CodeLimits {
     /// Replaces zeros with the defaults. The result may still be [out of range](CodeLimits::is_valid).
     fn from(limits: v1::CodeLimits) -> Self {
-        let (or, default) = (|value, default| if value == 0 { default } else { value }, CodeLimits::default());
+        let default = CodeLimits::default();
         CodeLimits {
-            steps: or(limits.steps, default.steps),
-            memory_bytes: or(limits.memory_bytes, default.memory_bytes),
+            steps: if limits.steps == 0 { default.steps } else { limits.steps },
+            memory_bytes: if limits.memory_bytes == 0 { default.memory_bytes } else { limits.memory_bytes },
         }
     }
 }

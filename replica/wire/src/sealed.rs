@@ -95,7 +95,9 @@ fn open<U: Message + Default>(mut bytes: Bytes) -> Result<U, Status> {
     let damaged = || Status::invalid_argument("peer message was corrupted in transit: checksum mismatch");
     let length = bytes.len().checked_sub(SEAL_BYTES).ok_or_else(damaged)?;
     let mut seal = bytes.split_off(length);
-    if (seal.get_u8(), seal.get_u32_le()) != (TAG, crc32fast::hash(&bytes)) {
+    let tag = seal.get_u8();
+    let checksum = seal.get_u32_le();
+    if tag != TAG || checksum != crc32fast::hash(&bytes) {
         return Err(damaged());
     }
     // A field takes at least two bytes, so shorter messages need no counting.
@@ -120,7 +122,9 @@ fn count_fields(mut bytes: &[u8], depth: u8) -> usize {
         count += 1;
         let is_nested = (depth == 0 && number == MESSAGES_FIELD) || (depth == 1 && number != BYZANTINE_FIELD);
         if is_nested && kind == WireType::LengthDelimited && decode_varint(&mut content).is_ok() {
-            count += count_fields(&content[..content.len() - bytes.len()], depth + 1);
+            // `content` starts after the field's length, and `bytes` starts after the field.
+            let length = content.len() - bytes.len();
+            count += count_fields(&content[..length], depth + 1);
         }
     }
     count

@@ -76,8 +76,10 @@ impl StatusReport {
 
 impl From<StatusReport> for v1::StatusResponse {
     fn from(report: StatusReport) -> Self {
-        let code = report.not_ready_code.filter(|_| !report.status.is_ready());
-        let code = code.map_or(v1::NotReadyCode::Unspecified, v1::NotReadyCode::from);
+        let code = match report.not_ready_code {
+            Some(code) if !report.status.is_ready() => v1::NotReadyCode::from(code),
+            Some(_) | None => v1::NotReadyCode::Unspecified,
+        };
         v1::StatusResponse {
             not_ready_code: code.into(),
             machine: report.machine.map(Into::into),
@@ -102,11 +104,12 @@ impl TryFrom<v1::StatusResponse> for StatusReport {
 
     fn try_from(mut response: v1::StatusResponse) -> Result<Self, WireError> {
         // The generated getter maps an unrecognised number to `Unspecified`.
-        let not_ready_code = (!response.ready).then(|| response.not_ready_code().into());
+        let not_ready_code = if response.ready { None } else { Some(response.not_ready_code().into()) };
         let connections = response.connections.take().map(Into::into);
         let corruption = response.corruption.take().map(Into::into);
         let timer_failure = response.timer_failure.take().map(Into::into);
-        let outbox = OutboxStatus::read(&mut Reader::new(std::mem::take(&mut response.outbox))).ok();
+        let encoded_outbox = std::mem::take(&mut response.outbox);
+        let outbox = OutboxStatus::read(&mut Reader::new(encoded_outbox)).ok();
         let machine = response.machine.take().map(MachineStatus::try_from).transpose()?;
         let usage = response.usage.take().map(Usage::from);
         Ok(StatusReport {

@@ -111,6 +111,7 @@ impl WarningKind {
         self.texts().2
     }
 
+    /// Returns the name, the summary and the remedy.
     fn texts(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Progress => {

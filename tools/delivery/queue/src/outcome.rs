@@ -59,22 +59,23 @@ impl Setback {
 
     /// Returns whether the response, if any, may be from someone other than the server that executes the request.
     pub(crate) fn may_be_ongoing(&self) -> bool {
-        self.response.as_ref().is_none_or(|it| matches!(it.status, 408 | 499 | 502..))
+        let Some(response) = &self.response else { return true };
+        matches!(response.status, 408 | 499 | 502..)
     }
 
     pub(crate) fn of(response: HttpResponse, cause: String, may_have_acted: bool) -> Self {
         let bare = HttpResponse::new(response.status, Vec::new(), "");
-        Setback {
-            response: [response, bare].into_iter().find(|it| it.check().is_ok()),
-            ..Setback::new(cause, may_have_acted)
-        }
+        // Of a response that exceeds the limits of an answer, only the status is kept.
+        let response = [response, bare].into_iter().find(|candidate| candidate.check().is_ok());
+        Setback { response, ..Setback::new(cause, may_have_acted) }
     }
 }
 
 impl Outcome {
     /// Judges a response, which may exceed the limits of an answer.
     pub fn of(response: HttpResponse, policy: &Policy, now: SystemTime) -> Self {
-        let (status, fits) = (response.status, response.check());
+        let status = response.status;
+        let fits = response.check();
         let outcome = match status {
             200..300 => Outcome::Result(response),
             _ if policy.is_lockstep => Outcome::of_lockstep(response, now),
@@ -90,10 +91,12 @@ impl Outcome {
     }
 
     fn of_http(response: HttpResponse, policy: &Policy, now: SystemTime) -> Self {
-        let (status, mut retry_after) = (response.status, retry_after(&response, now));
+        let status = response.status;
+        let retry_after = retry_after(&response, now);
         let is_replayed = flag(&response, "idempotent-replayed") == Some(true);
         let advice = flag(&response, "stripe-should-retry").or(flag(&response, "x-should-retry"));
-        let rate_limit = rate_limit(&response, now).filter(|_| !is_replayed);
+        // A stored response says nothing about the present rate.
+        let rate_limit = if is_replayed { None } else { rate_limit(&response, now) };
         let is_listed = match &policy.statuses {
             Some(statuses) => statuses.contains(&status),
             None => matches!(status, 408 | 425 | 429 | 499..600),
@@ -106,15 +109,22 @@ impl Outcome {
             409 if KEY_IN_USE.iter().any(|code| mentions(&response, code)) => true,
             // A client library has no time to wait for the end of throttling, but the worker has.
             429 if is_listed => true,
-            _ => advice.unwrap_or(is_listed || (matches!(status, 403 | 409 | 429) && retry_after.is_some())),
-        };
-        let cause = format!("status {status}{}", if rate_limit.is_some() { " (rate limit)" } else { "" });
-        match status {
-            _ if is_temporary => {
-                retry_after = retry_after.or(rate_limit);
-                let holds_all = rate_limit.is_some() && policy.has_credentials;
-                Outcome::Retry(Setback { retry_after, holds_all, ..Setback::of(response, cause, leaves_doubt(status)) })
+            _ => {
+                let invites_retry = matches!(status, 403 | 409 | 429) && retry_after.is_some();
+                advice.unwrap_or(is_listed || invites_retry)
             }
+        };
+
+        let remark = if rate_limit.is_some() { " (rate limit)" } else { "" };
+        let cause = format!("status {status}{remark}");
+        if is_temporary {
+            let retry_after = retry_after.or(rate_limit);
+            // All messages share the worker's credentials, and therefore their rate limit.
+            let holds_all = rate_limit.is_some() && policy.has_credentials;
+            let setback = Setback::of(response, cause, may_have_acted_on(status));
+            return Outcome::Retry(Setback { retry_after, holds_all, ..setback });
+        }
+        match status {
             500.. if is_replayed || advice.is_some() => {
                 Outcome::Failure(Setback::of(response, format!("{cause}, which a retry would not change"), true))
             }
@@ -128,8 +138,10 @@ impl Outcome {
 
     fn of_lockstep(response: HttpResponse, now: SystemTime) -> Self {
         use FailureCode::{Busy, DiskFull, KeyReused, NoCode, NotAuthorized, PermissionDenied, QuotaExceeded};
-        let (status, name) = (response.status, error_code(&response));
-        let may_have_acted = match (name.as_deref().and_then(FailureCode::from_name), name.as_deref()) {
+        let status = response.status;
+        let name = error_code(&response);
+        let code = name.as_deref().and_then(FailureCode::from_name);
+        let may_have_acted = match (code, name.as_deref()) {
             (Some(Busy | DiskFull | NoCode | NotAuthorized | PermissionDenied | QuotaExceeded), _) => false,
             (Some(KeyReused), _) => {
                 let cause = "key_reused: the message was executed or given up earlier, and its result is not available";
@@ -141,9 +153,12 @@ impl Outcome {
             }
             // This is a machine's long error that was cut off.
             (_, None) if matches!(status, 422 | 500) && response.check().is_err() => return Outcome::Result(response),
-            _ => leaves_doubt(status),
+            _ => may_have_acted_on(status),
         };
-        let cause = format!("status {status}{}", name.map(|name| format!(" ({name:.40})")).unwrap_or_default());
+        let cause = match name {
+            Some(name) => format!("status {status} ({name:.40})"),
+            None => format!("status {status}"),
+        };
         Outcome::Retry(Setback {
             retry_after: retry_after(&response, now),
             ..Setback::of(response, cause, may_have_acted)
@@ -152,20 +167,22 @@ impl Outcome {
 }
 
 /// Returns whether the destination may have acted on an attempt that is retried after this status.
-fn leaves_doubt(status: u16) -> bool {
+fn may_have_acted_on(status: u16) -> bool {
     matches!(status, 408 | 409 | 499..)
 }
 
 fn mentions(response: &HttpResponse, text: &str) -> bool {
-    response.body.windows(text.len()).any(|it| it == text.as_bytes())
+    response.body.windows(text.len()).any(|window| window == text.as_bytes())
 }
 
 fn error_code(response: &HttpResponse) -> Option<String> {
-    Some(serde_json::from_slice::<Value>(&response.body).ok()?["code"].as_str()?.to_owned())
+    let body: Value = serde_json::from_slice(&response.body).ok()?;
+    body["code"].as_str().map(str::to_owned)
 }
 
 fn header<'a>(response: &'a HttpResponse, name: &str) -> Option<&'a str> {
-    response.headers.iter().find(|(it, _)| it == name).map(|(_, value)| value.trim())
+    let (_, value) = response.headers.iter().find(|(other, _)| other == name)?;
+    Some(value.trim())
 }
 
 fn flag(response: &HttpResponse, name: &str) -> Option<bool> {
@@ -174,8 +191,11 @@ fn flag(response: &HttpResponse, name: &str) -> Option<bool> {
 
 fn retry_after(response: &HttpResponse, now: SystemTime) -> Option<Duration> {
     let value = header(response, "retry-after")?;
-    let until_date = || Some(until(httpdate::parse_http_date(value).ok()?, response, now));
-    value.parse().ok().map(Duration::from_secs).or_else(until_date)
+    if let Ok(seconds) = value.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let date = httpdate::parse_http_date(value).ok()?;
+    Some(until(date, response, now))
 }
 
 /// Returns the wait for a limit on all requests of a client, if the response reports one.
@@ -188,8 +208,8 @@ fn rate_limit(response: &HttpResponse, now: SystemTime) -> Option<Duration> {
     if header(response, "x-ratelimit-remaining") != Some("0") {
         return mentions(response, "secondary rate limit").then_some(RATE_LIMIT_WAIT);
     }
-    let reset =
-        header(response, "x-ratelimit-reset").and_then(|value| Duration::try_from_secs_f64(value.parse().ok()?).ok());
+    let number = header(response, "x-ratelimit-reset").and_then(|value| value.parse().ok());
+    let reset = number.and_then(|number| Duration::try_from_secs_f64(number).ok());
     Some(match reset {
         Some(delay) if delay.as_secs() < EPOCH_MIN => delay,
         Some(seconds) if seconds.as_secs() < 1000 * EPOCH_MIN => until(SystemTime::UNIX_EPOCH + seconds, response, now),

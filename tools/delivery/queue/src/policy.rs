@@ -57,43 +57,60 @@ impl Default for Policy {
 impl Policy {
     /// Returns the wait after this many attempts. `jitter` is from 0 to 1, and takes off up to a quarter.
     pub(crate) fn delay(&self, attempts: u32, retry_after: Option<Duration>, jitter: f64) -> Duration {
-        let backoff = self.initial_delay.saturating_mul(2_u32.saturating_pow(attempts.saturating_sub(1)));
-        backoff
-            .min(self.max_delay)
-            .mul_f64(1.0 - jitter / 4.0)
-            .max(retry_after.unwrap_or_default().min(RETRY_AFTER_MAX))
+        let doublings = attempts.saturating_sub(1);
+        let backoff = self.initial_delay.saturating_mul(2_u32.saturating_pow(doublings));
+        let jittered = backoff.min(self.max_delay).mul_f64(1.0 - jitter / 4.0);
+        let requested = retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
+        jittered.max(requested)
     }
 
     /// Returns the time between attempts while all of them fail. It stays short, because the fault may lie with the
     /// messages so far, and the next one may succeed.
     pub(crate) fn spacing(&self, retry_after: Option<Duration>) -> Duration {
-        (self.initial_delay / self.concurrency as u32).max(retry_after.unwrap_or_default()).min(SPACING_MAX)
+        let even_spacing = self.initial_delay / self.concurrency as u32;
+        let requested = retry_after.unwrap_or_default();
+        even_spacing.max(requested).min(SPACING_MAX)
     }
 
     /// Returns the longest time that an attempt may take.
     pub fn timeout_max(&self) -> Duration {
-        self.key_lifetime.filter(|it| !it.is_zero()).map_or(self.timeout, |lifetime| lifetime.min(self.timeout))
+        match self.key_lifetime {
+            Some(lifetime) if !lifetime.is_zero() => lifetime.min(self.timeout),
+            Some(_) | None => self.timeout,
+        }
     }
 
     /// Returns the time for which the destination remembers the key of a message, or `None` if that does not matter. A
     /// Lockstep service keeps only the keys of lanes for ever, and a message from before a change of type has no lane.
     fn lifetime_of(&self, message: &Message) -> Option<Duration> {
-        let without_lane = (self.is_lockstep && message.key.lane.is_none()).then_some(KEY_LIFETIME);
-        self.key_lifetime.or(without_lane).filter(|_| !message.request.is_safe())
+        if message.request.is_safe() {
+            return None;
+        }
+        match self.key_lifetime {
+            None if self.is_lockstep && message.key.lane.is_none() => Some(KEY_LIFETIME),
+            configured => configured,
+        }
     }
 
     /// Returns the time that an attempt may take if the queue asked for it this long ago and no earlier one has acted, or
     /// `None` if it is too late. Another worker may have begun the next attempt since, so this one must arrive before
     /// that key expires. With a lifetime of zero, no attempt follows one that is running.
     pub(crate) fn first_timeout(&self, message: &Message, waited: Duration) -> Option<Duration> {
-        self.timeout_at(message, Some(waited).filter(|_| self.key_lifetime != Some(Duration::ZERO)))
+        if self.key_lifetime == Some(Duration::ZERO) {
+            return Some(self.timeout);
+        }
+        self.timeout_at(message, Some(waited))
     }
 
     /// Returns the time that an attempt may take if the first one that may have acted is this old, or `None` if none may
     /// start. The last tenth of a key's lifetime is a margin for a request that is slow to arrive.
     pub(crate) fn timeout_at(&self, message: &Message, uncertain_for: Option<Duration>) -> Option<Duration> {
         let (Some(lifetime), Some(age)) = (self.lifetime_of(message), uncertain_for) else { return Some(self.timeout) };
-        (age < lifetime - lifetime / 10).then(|| self.timeout.min(lifetime - age))
+        let margin = lifetime / 10;
+        if age >= lifetime - margin {
+            return None;
+        }
+        Some(self.timeout.min(lifetime - age))
     }
 }
 

@@ -1,5 +1,13 @@
 //! Collects the reports to the service. They pile up while a batch is on its way, so batches grow with the load and need
 //! no timer.
+//!
+//! | Event | `ready` | In the batch | `refused` |
+//! |---|---|---|---|
+//! | The answer A is pushed, and the host takes a batch | | A | |
+//! | B and C are pushed | B, C | A | |
+//! | The service has no room for A | B, C | | A |
+//! | The host takes a batch within the pause | | B, C | A |
+//! | The host takes a batch after the pause | | A | |
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -47,8 +55,10 @@ impl Batch {
 
     /// Returns the answers for a service that has rejected the reports, because it lacks feature level 6.
     pub fn answers(&self) -> Vec<Answer> {
-        let answer =
-            |item: &Item| if let Purpose::Conclude(answer) = &item.purpose { Some(answer.clone()) } else { None };
+        let answer = |item: &Item| match &item.purpose {
+            Purpose::Conclude(answer) => Some(answer.clone()),
+            Purpose::Begin(_) | Purpose::Retry(_) => None,
+        };
         self.0.iter().filter_map(answer).collect()
     }
 }
@@ -110,11 +120,16 @@ impl Reports {
             self.ready.extend(self.refused.drain(..));
         }
         self.in_batch = fitting(self.ready.iter());
-        (self.in_batch > 0).then(|| Batch(self.ready.drain(..self.in_batch).collect()))
+        if self.in_batch == 0 {
+            return None;
+        }
+        let items = self.ready.drain(..self.in_batch).collect();
+        Some(Batch(items))
     }
 
     pub fn end_batch(&mut self, len: usize) {
-        assert_eq!(std::mem::take(&mut self.in_batch), len, "the host returns a batch that is not running");
+        let running = std::mem::take(&mut self.in_batch);
+        assert_eq!(running, len, "the host returns a batch that is not running");
     }
 
     /// Takes back the answers of a batch for which the service had no room.
@@ -124,16 +139,18 @@ impl Reports {
             self.pause = REPORT_PAUSE_MIN;
             self.ready.extend(items);
         } else if !items.is_empty() {
-            (self.repeat_at, self.pause) = (now + self.pause, REPORT_PAUSE_MAX.min(2 * self.pause));
+            self.repeat_at = now + self.pause;
+            self.pause = REPORT_PAUSE_MAX.min(2 * self.pause);
             self.refused.extend(items);
         }
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        (!self.refused.is_empty()).then_some(self.repeat_at)
+        if self.refused.is_empty() { None } else { Some(self.repeat_at) }
     }
 }
 
+/// Returns how many of the first items fit into one batch.
 fn fitting<'a>(items: impl Iterator<Item = &'a Item>) -> usize {
     let mut bytes = 0;
     let fits = |item: &&Item| {

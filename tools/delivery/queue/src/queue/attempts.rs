@@ -8,7 +8,7 @@ use lockstep_types::{LogTime, planted};
 
 use super::{Attempt, Kind, Next, Queue, Stage, Verdict};
 use crate::outcome::{Outcome, Setback};
-use crate::policy::RETRY_AFTER_MAX;
+use crate::policy::{Policy, RETRY_AFTER_MAX};
 use crate::reports::{Batch, Item, Purpose, Replies};
 
 /// The time within which an attempt must start after the queue has asked for it. The service holds back a failure for
@@ -31,29 +31,40 @@ impl Queue {
     /// end attempts.
     pub fn next_batch(&mut self, may_begin: bool, now: Instant) -> Option<Batch> {
         if may_begin && !self.reports.is_full() {
-            while self.begin(now).is_some() {}
+            while let Some(kind) = self.next_kind(now) {
+                self.begin(kind, now);
+            }
         }
-        self.reports.next_batch(now).inspect(|_| self.debug_check())
+        let batch = self.reports.next_batch(now)?;
+        self.debug_check();
+        Some(batch)
     }
 
-    fn begin(&mut self, now: Instant) -> Option<()> {
+    /// Returns the kind of message whose turn it is, or `None` if no attempt can begin.
+    fn next_kind(&self, now: Instant) -> Option<Kind> {
         if self.active.iter().sum::<usize>() >= self.policy.concurrency || now < self.next_start() {
             return None;
         }
         // Retries get half of the connections at most, because they may all hang until their timeout.
         let may_retry = self.active[Kind::Retry as usize] < self.policy.concurrency.div_ceil(2);
         let can_start = |kind: &Kind| !self.unsent[*kind as usize].is_empty() && (*kind == Kind::First || may_retry);
-        let kind = self.last_started.successors().into_iter().find(can_start)?;
-        let (ticket, message) = self.unsent[kind as usize].pop_front()?;
-        (self.last_started, self.started_at) = (kind, now);
+        self.last_started.successors().into_iter().find(can_start)
+    }
+
+    /// Asks the service for an attempt at the first unsent message of this kind.
+    fn begin(&mut self, kind: Kind, now: Instant) {
+        let (ticket, message) = self.unsent[kind as usize].pop_front().expect("the kind has an unsent message");
+        self.last_started = kind;
+        self.started_at = now;
+
         // After an admin's retry, this queue may have one message under two tickets.
         let nonce = self.nonce.wrapping_add(ticket);
-        let id = AttemptId { number: self.advance(ticket, Stage::Asking).number.saturating_add(1), nonce };
-        let (timeout, key_form) = (self.policy.timeout, self.policy.key_form);
+        let record = self.advance(ticket, Stage::Asking);
+        let id = AttemptId { number: record.number.saturating_add(1), nonce };
+        let Policy { timeout, key_form, .. } = self.policy;
         let attempt = Attempt { message, timeout, ticket, id, asked_at: now, started_at: now, is_key_changed: false };
         let report = attempt.report(Event::Begin { within_ms: millis(GRANT_VALIDITY + timeout), key_form });
         self.reports.push(Item { ticket, report, purpose: Purpose::Begin(Box::new(attempt)) });
-        Some(())
     }
 
     /// Takes the result of a batch. Returns false if the service had no room for any of its answers.
@@ -64,11 +75,16 @@ impl Queue {
             Replies::Recorded(replies) if replies.len() == items.len() => replies,
             Replies::Unrecorded(settled, time) => self.replies_from_memory(&items, settled, time, now),
             _ => {
-                items.into_iter().for_each(|item| self.reports.push(item));
+                // The request has failed, or its replies do not match, so the next batch repeats the reports.
+                for item in items {
+                    self.reports.push(item);
+                }
                 return true;
             }
         };
-        let (mut refused, mut took_answers) = (Vec::new(), false);
+
+        let mut refused = Vec::new();
+        let mut took_answers = false;
         for (item, reply) in items.into_iter().zip(replies) {
             if reply == Reply::Again {
                 refused.push(item);
@@ -92,8 +108,14 @@ impl Queue {
                 Purpose::Begin(attempt) => {
                     let since_sent = time.as_millis().saturating_sub(attempt.message.sent_at.as_millis());
                     let own = record.uncertain_for(now).map(|age| age.as_millis() as u64);
-                    let uncertain_for_ms = record.is_inherited.then_some(since_sent).max(own);
-                    let uncertain_for_ms = uncertain_for_ms.filter(|_| !attempt.message.request.is_safe());
+                    let uncertain_for_ms = if attempt.message.request.is_safe() {
+                        None
+                    } else if record.is_inherited {
+                        // An earlier worker may have made an attempt as soon as the machine had sent the message.
+                        Some(since_sent.max(own.unwrap_or(0)))
+                    } else {
+                        own
+                    };
                     Reply::Granted { count: record.count.saturating_add(1), uncertain_for_ms, is_key_changed: false }
                 }
                 Purpose::Retry(_) => Reply::Pending { number: 0, is_busy: false },
@@ -105,7 +127,9 @@ impl Queue {
     }
 
     fn take_reply(&mut self, Item { ticket, purpose, .. }: Item, reply: Reply, is_recorded: bool, now: Instant) {
-        if let (Reply::Pending { number, .. }, Some(record)) = (reply, self.records.get_mut(&ticket)) {
+        if let Reply::Pending { number, .. } = reply
+            && let Some(record) = self.records.get_mut(&ticket)
+        {
             record.number = number;
         }
         match (purpose, reply) {
@@ -118,7 +142,8 @@ impl Queue {
                 // The service's clocks can lag behind the worker's, so the greater age counts.
                 let ages = record.uncertain.into_iter().chain(reported);
                 record.uncertain = ages.max_by_key(|(age, at)| *age + now.saturating_duration_since(*at));
-                (record.count, record.is_recorded) = (count, is_recorded);
+                record.count = count;
+                record.is_recorded = is_recorded;
                 self.granted.push_back(Attempt { is_key_changed, ..*attempt });
             }
             // An earlier worker has made attempts, and the queue now knows their number.
@@ -136,17 +161,18 @@ impl Queue {
     pub fn next_attempt(&mut self, now: Instant) -> Option<Next> {
         let mut attempt = self.granted.pop_front()?;
         let record = self.advance(attempt.ticket, Stage::Running);
-        let (count, uncertain_for) = (record.count, record.uncertain_for(now));
+        let count = record.count;
+        let uncertain_for = record.uncertain_for(now);
         let waited = now.saturating_duration_since(attempt.asked_at);
         let timeout = match uncertain_for {
             _ if planted!("expired-key-repeated") => Some(self.policy.timeout),
             Some(_) => self.policy.timeout_at(&attempt.message, uncertain_for),
             None => self.policy.first_timeout(&attempt.message, waited),
         };
+        // If no attempt may have acted, only the wait for the grant can have used up the key's lifetime.
+        let is_grant_late = waited > GRANT_VALIDITY || (timeout.is_none() && uncertain_for.is_none());
         let conclusion = match timeout {
-            _ if waited > GRANT_VALIDITY || (timeout.is_none() && uncertain_for.is_none()) => {
-                Conclusion::Retry("the service was too slow to record the attempt".to_owned())
-            }
+            _ if is_grant_late => Conclusion::Retry("the service was too slow to record the attempt".to_owned()),
             // The end of the last attempt was never reported.
             _ if self.policy.max_attempts.is_some_and(|max| count > max) => {
                 Conclusion::GiveUp(format!("gave up after attempt {}", count - 1), None)
@@ -154,16 +180,19 @@ impl Queue {
             _ if attempt.is_key_changed => Conclusion::GiveUp(format!("gave up: {KEY_CHANGED}"), None),
             None => Conclusion::GiveUp(format!("gave up: {KEY_EXPIRED}"), None),
             Some(timeout) => {
-                (attempt.timeout, attempt.started_at) = (timeout, now);
+                attempt.timeout = timeout;
+                attempt.started_at = now;
                 return Some(Next::Send(attempt));
             }
         };
-        Some(Next::Skipped(attempt.message.key.id, self.end(attempt, Effect::Skipped, conclusion, now)))
+        let id = attempt.message.key.id;
+        let verdict = self.end(attempt, Effect::Skipped, conclusion, now);
+        Some(Next::Skipped(id, verdict))
     }
 
     /// Takes the outcome of an attempt. `jitter` is a random number from 0 to 1.
     pub fn finish(&mut self, attempt: Attempt, outcome: Outcome, now: Instant, jitter: f64) -> Verdict {
-        self.pace(&outcome, now);
+        self.update_spacing(&outcome, now);
         let record = self.records.get_mut(&attempt.ticket).expect("a running attempt has a record");
         let is_final = matches!(outcome, Outcome::Failure(_));
         let setback = match outcome {
@@ -181,20 +210,24 @@ impl Queue {
             Outcome::Failure(setback) | Outcome::Retry(setback) => setback,
         };
         let time_left = (attempt.started_at + attempt.timeout).saturating_duration_since(now);
-        let effect = match setback.may_have_acted && !attempt.message.request.is_safe() {
+        let effect = if !setback.may_have_acted || attempt.message.request.is_safe() {
+            Effect::None
+        } else if setback.response.as_ref().is_some_and(|response| response.status == 409) {
             // The destination says that it is still working on an earlier attempt.
-            true if setback.response.as_ref().is_some_and(|it| it.status == 409) => {
-                Effect::Ongoing(millis(self.policy.timeout))
-            }
-            true if setback.may_be_ongoing() => Effect::Ongoing(millis(time_left.min(ONGOING))),
-            true => Effect::Possible,
-            false => Effect::None,
+            Effect::Ongoing(millis(self.policy.timeout))
+        } else if setback.may_be_ongoing() {
+            Effect::Ongoing(millis(time_left.min(ONGOING)))
+        } else {
+            Effect::Possible
         };
         let Setback { cause, retry_after, response, .. } = setback;
         if effect.may_have_acted() {
             record.uncertain.get_or_insert((Duration::ZERO, attempt.asked_at));
         }
-        let (count, due) = (record.count, now + self.policy.delay(record.count, retry_after, jitter));
+
+        let count = record.count;
+        let due = now + self.policy.delay(count, retry_after, jitter);
+        // The key must still be valid when the next attempt is due.
         let uncertain_for = record.uncertain_for(due).filter(|_| !planted!("expired-key-repeated"));
         let reason = if is_final {
             cause
@@ -212,31 +245,41 @@ impl Queue {
     fn end(&mut self, attempt: Attempt, effect: Effect, conclusion: Conclusion, due: Instant) -> Verdict {
         let ticket = attempt.ticket;
         let record = self.advance(ticket, Stage::Reporting);
-        record.count = record.count.saturating_sub((effect == Effect::Skipped).into());
+        // An attempt that was never sent does not count.
+        if effect == Effect::Skipped {
+            record.count = record.count.saturating_sub(1);
+        }
         let cause = if let Conclusion::Retry(cause) = &conclusion { cause.clone() } else { String::new() };
         let report = attempt.report(Event::End(effect, conclusion));
         let (verdict, purpose) = match report.answer(record.count, record.uncertain.is_some()) {
             None => (Verdict::Retried(cause), Purpose::Retry(due)),
-            Some(answer) => (
-                answer.result.as_ref().err().cloned().map_or(Verdict::Answered, Verdict::GivenUp),
-                Purpose::Conclude(answer),
-            ),
+            Some(answer) => {
+                let verdict = match &answer.result {
+                    Ok(_) => Verdict::Answered,
+                    Err(reason) => Verdict::GivenUp(reason.clone()),
+                };
+                (verdict, Purpose::Conclude(answer))
+            }
         };
         self.reports.push(Item { ticket, report, purpose });
         verdict
     }
 
-    fn pace(&mut self, outcome: &Outcome, now: Instant) {
-        if let Outcome::Retry(setback) = outcome {
-            self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
-            if self.failures_in_a_row >= FAILURES_BEFORE_SPACING {
-                self.spacing = self.policy.spacing(setback.retry_after);
-            }
-            if let Some(wait) = setback.retry_after.filter(|_| setback.holds_all) {
-                self.held_until = self.held_until.max(now + wait.min(RETRY_AFTER_MAX));
-            }
-        } else {
-            (self.failures_in_a_row, self.spacing) = (0, Duration::ZERO);
+    /// Slows down all attempts while they keep failing, or while the destination reports a rate limit.
+    fn update_spacing(&mut self, outcome: &Outcome, now: Instant) {
+        let Outcome::Retry(setback) = outcome else {
+            self.failures_in_a_row = 0;
+            self.spacing = Duration::ZERO;
+            return;
+        };
+        self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+        if self.failures_in_a_row >= FAILURES_BEFORE_SPACING {
+            self.spacing = self.policy.spacing(setback.retry_after);
+        }
+        if setback.holds_all
+            && let Some(wait) = setback.retry_after
+        {
+            self.held_until = self.held_until.max(now + wait.min(RETRY_AFTER_MAX));
         }
     }
 }

@@ -13,6 +13,18 @@
 //! message again when it is due. Failing messages therefore never fill the space that later ones need. First attempts
 //! and retries also take turns, both in fetching and in sending.
 //!
+//! For example, the destination answers the first attempt at ticket 7 with a 503:
+//!
+//! | Event | Stage | Place |
+//! |---|---|---|
+//! | The scan finds the message | `Fetched` | `unsent`, among the first attempts |
+//! | The queue asks the service for attempt 1 | `Asking` | `reports`, then a batch |
+//! | The service grants it | `Granted` | `granted` |
+//! | The host sends it | `Running` | The host |
+//! | The 503 arrives | `Reporting` | `reports`, then a batch |
+//! | The service has recorded that | `Waiting` | `waiting`, without the content |
+//! | The delay ends, and a fetch returns the message | `Fetched` | `unsent`, among the retries |
+//!
 //! Only [`Queue::advance`] changes a stage, and only [`Queue::forget`] removes a record. Both keep the indexes by stage
 //! in line, and assert the step. Nothing that the service or a destination sends can fail an assertion.
 
@@ -141,7 +153,8 @@ struct Record {
 
 impl Record {
     fn uncertain_for(&self, now: Instant) -> Option<Duration> {
-        self.uncertain.map(|(age, at)| age.saturating_add(now.saturating_duration_since(at)))
+        let (age, measured_at) = self.uncertain?;
+        Some(age.saturating_add(now.saturating_duration_since(measured_at)))
     }
 }
 
@@ -235,16 +248,20 @@ impl Queue {
             let active = self.records.values().filter(|record| record.kind == kind && record.stage.is_active());
             assert_eq!(active.count(), self.active[kind as usize], "wrong count of the active kind {kind:?}");
         }
-        let reporting = |Item { ticket, purpose, .. }: &Item| {
-            (*ticket, if matches!(purpose, Purpose::Begin(_)) { Stage::Asking } else { Stage::Reporting })
-        };
-        let others = (self.reports.iter().map(reporting))
-            .chain(self.granted.iter().map(|attempt| (attempt.ticket, Stage::Granted)))
-            .chain(self.waiting.iter().map(|(due, ticket)| (*ticket, Stage::Waiting(*due))))
-            .chain(self.settled.iter().map(|ticket| (*ticket, Stage::Settled)));
-        for (ticket, stage) in others {
-            place(ticket, stage);
+        for Item { ticket, purpose, .. } in self.reports.iter() {
+            let stage = if matches!(purpose, Purpose::Begin(_)) { Stage::Asking } else { Stage::Reporting };
+            place(*ticket, stage);
         }
+        for attempt in &self.granted {
+            place(attempt.ticket, Stage::Granted);
+        }
+        for &(due, ticket) in &self.waiting {
+            place(ticket, Stage::Waiting(due));
+        }
+        for &ticket in &self.settled {
+            place(ticket, Stage::Settled);
+        }
+
         // The host has the rest.
         let mut in_batch = 0;
         for (ticket, record) in self.records.iter().filter(|(ticket, _)| !placed.contains(ticket)) {
@@ -292,15 +309,20 @@ impl Queue {
             _ => {}
         }
         let active = &mut self.active[record.kind as usize];
-        let others = active.checked_sub(previous.is_active().into()).expect("an active message is counted");
-        *active = others + usize::from(next.is_active());
+        if previous.is_active() {
+            *active = active.checked_sub(1).expect("an active message is counted");
+        }
+        if next.is_active() {
+            *active += 1;
+        }
         assert!(self.active.iter().sum::<usize>() <= self.policy.concurrency, "too many attempts are active");
         record
     }
 
     /// Removes the record of a message. The caller has taken it out of `unsent` or `settled`.
     fn forget(&mut self, ticket: Ticket) {
-        match self.records.remove(&ticket).expect("a message that the queue holds has a record").stage {
+        let record = self.records.remove(&ticket).expect("a message that the queue holds has a record");
+        match record.stage {
             Stage::Waiting(due) => {
                 assert!(self.waiting.remove(&(due, ticket)), "ticket {ticket} was not among the waiting");
             }

@@ -22,17 +22,25 @@ impl Queue {
     /// Drops the unsent messages, which an admin may have withdrawn, and scans from the start. No fetch may be running.
     pub fn rescan(&mut self, now: Instant) {
         let [first, retries] = std::mem::take(&mut self.unsent);
-        first.into_iter().for_each(|(ticket, _)| self.forget(ticket));
+        for (ticket, _) in first {
+            self.forget(ticket);
+        }
         for (ticket, _) in retries {
             self.advance(ticket, Stage::Waiting(now));
         }
-        (self.scanned, self.has_more, self.has_caught_up, self.rescan_at) = (0, true, false, None);
+        self.scanned = 0;
+        self.has_more = true;
+        self.has_caught_up = false;
+        self.rescan_at = None;
         self.debug_check();
     }
 
     /// Returns what to fetch. No other fetch may be running.
     pub fn next_fetch(&mut self, now: Instant) -> Option<Fetch> {
-        std::mem::take(&mut self.settled).into_iter().for_each(|ticket| self.forget(ticket));
+        // No fetch is running that could still list the settled messages.
+        for ticket in std::mem::take(&mut self.settled) {
+            self.forget(ticket);
+        }
         let is_through = !self.has_more && self.unsent[Kind::First as usize].is_empty();
         if is_through && self.rescan_at.is_some_and(|at| at <= now) {
             self.rescan(now);
@@ -49,18 +57,22 @@ impl Queue {
         }
         // The message that has been due for longest, and its successors as far as they are due too.
         let &(_, first) = self.waiting.first()?;
-        let due = self
-            .records
-            .range(first..)
-            .take_while(|(_, record)| matches!(record.stage, Stage::Waiting(due) if due <= now));
-        Some(Fetch { after: first.saturating_sub(1), limit: due.take(PREFETCH).count(), kind })
-            .filter(|it| it.limit > 0)
+        let is_due = |record: &Record| matches!(record.stage, Stage::Waiting(due) if due <= now);
+        let due = self.records.range(first..).take_while(|(_, record)| is_due(record));
+        let limit = due.take(PREFETCH).count();
+        if limit == 0 {
+            return None;
+        }
+        Some(Fetch { after: first.saturating_sub(1), limit, kind })
     }
 
     fn has_room(&self, kind: Kind) -> bool {
         let unsent = &self.unsent[kind as usize];
-        unsent.len() < PREFETCH
-            && unsent.iter().map(|(_, message)| message.request.bytes()).sum::<usize>() < PREFETCH_BYTES
+        if unsent.len() >= PREFETCH {
+            return false;
+        }
+        let bytes: usize = unsent.iter().map(|(_, message)| message.request.bytes()).sum();
+        bytes < PREFETCH_BYTES
     }
 
     /// Takes the result of a fetch. `is_cut` says that the page ended for its size.
@@ -80,7 +92,8 @@ impl Queue {
             self.forget_between(last, Ticket::MAX);
         }
         if fetch.kind == Kind::First {
-            (self.scanned, self.has_more) = (last, !is_end);
+            self.scanned = last;
+            self.has_more = !is_end;
             self.has_caught_up |= is_end;
         }
         self.debug_check();
@@ -90,16 +103,15 @@ impl Queue {
     fn claim(&mut self, ticket: Ticket, kind: Kind, now: Instant) -> bool {
         match (kind, self.records.get(&ticket).map(|record| record.stage)) {
             (Kind::First, None) => {
-                let (stage, is_inherited) = (Stage::Fetched, !self.has_caught_up);
                 let record = Record {
-                    stage,
+                    stage: Stage::Fetched,
                     kind,
                     number: 0,
                     count: 0,
                     conflicts: 0,
                     uncertain: None,
                     is_recorded: false,
-                    is_inherited,
+                    is_inherited: !self.has_caught_up,
                 };
                 self.records.insert(ticket, record);
             }
@@ -116,7 +128,9 @@ impl Queue {
         let between = self.records.range(low.saturating_add(1)..).take_while(|(ticket, _)| **ticket < high);
         let waiting = between.filter(|(_, record)| matches!(record.stage, Stage::Waiting(_)));
         let gone: Vec<_> = waiting.map(|(ticket, _)| *ticket).collect();
-        gone.into_iter().for_each(|ticket| self.forget(ticket));
+        for ticket in gone {
+            self.forget(ticket);
+        }
     }
 
     /// Fetches a message again when it is due, or leaves it to a later scan if too many are waiting.
