@@ -182,10 +182,12 @@ impl Replica {
     fn best_source(&self) -> Option<Slot> {
         let head = self.chain.head().height;
         let has_block = |(slot, peer): &(Slot, &Peer)| {
-            let status = self.peers.live(*slot, self.now);
-            self.now >= peer.avoided_until && status.is_some_and(|status| status.base <= head && status.head > head)
+            let Some(status) = self.peers.live(*slot, self.now) else { return false };
+            let is_avoided = self.now < peer.avoided_until;
+            !is_avoided && status.base <= head && status.head > head
         };
-        self.peers.iter().filter(has_block).min_by_key(|(_, peer)| peer.fetch_cost).map(|(slot, _)| slot)
+        let (cheapest, _) = self.peers.iter().filter(has_block).min_by_key(|(_, peer)| peer.fetch_cost)?;
+        Some(cheapest)
     }
 
     /// Requests blocks if a peer is ahead, and passes on the requests of peers that are behind.

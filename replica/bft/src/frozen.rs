@@ -15,7 +15,8 @@ use crate::{Message, Proposal, Status};
 
 #[test]
 fn v4_messages_decode_and_verify() {
-    let (frozen, polka) = (Fixtures::of("v4", "consensus"), certificate(&block(), Step::Prevote));
+    let frozen = Fixtures::of("v4", "consensus");
+    let polka = certificate(&block(), Step::Prevote);
     let propose = |signed, polka| Message::Proposal(Box::new(Proposal { signed, block: block(), body: body(), polka }));
     let status =
         Status { head: HEIGHT, base: Height::new(9), epoch: Epoch::new(3), declines: true, wants_block: false };

@@ -423,6 +423,8 @@ impl Replica {
             }
         }
         // An own ballot is counted only after it was written, so the journal may lack that entry.
-        own.into_iter().for_each(|signed| self.count(self.me, signed));
+        for signed in own {
+            self.count(self.me, signed);
+        }
     }
 }

@@ -48,7 +48,7 @@ impl Replica {
             return None;
         }
         let is_applicable = epoch == configuration.epoch() && configuration.apply(&change).is_ok();
-        is_applicable.then_some(change)
+        if is_applicable { Some(change) } else { None }
     }
 
     /// Returns true for the admin key, unless a council has replaced it.

@@ -337,7 +337,8 @@ impl Mempool {
 
             // While blocks are being decided, a frame is probably in one of them or queued behind them.
             let is_stuck = waited(pending.arrived_at.max(progress_at)) >= timeout / 4;
-            if pending.relayed_at.is_none() && (is_stuck || waited(pending.arrived_at) >= timeout) {
+            let is_overdue = waited(pending.arrived_at) >= timeout;
+            if pending.relayed_at.is_none() && (is_stuck || is_overdue) {
                 pending.relayed_at = Some(now);
                 self.relayed.insert((now, *position));
                 relay.push(pending.frame.clone());

@@ -103,7 +103,8 @@ impl Replica {
         let has_requests = self.mempool.has_relayed() || self.is_block_due() || self.expects_snapshot();
         let others_have_work = self.voting.ballots.turnout(0) > self.chain.newest().liars_max();
         let is_leaderless = !self.is_willing(self.proposer(0)) && self.could_replace_leader();
-        (has_requests && !self.is_busy()) || others_have_work || is_leaderless || self.voting.has_waiting_proposal()
+        let can_take_requests = has_requests && !self.is_busy();
+        can_take_requests || others_have_work || is_leaderless || self.voting.has_waiting_proposal()
     }
 
     /// Returns true if a later round could succeed: a quorum is live, and some voter would propose.

@@ -93,7 +93,8 @@ impl Replica {
     /// executes nothing, but its vote may be needed.
     pub(crate) fn is_overloaded(&self) -> bool {
         let backlog = self.chain.head().height.above(self.applied);
-        self.writes.is_backlogged() || (backlog >= VOTING_BACKLOG_MAX && !self.is_fenced)
+        let is_execution_behind = backlog >= VOTING_BACKLOG_MAX && !self.is_fenced;
+        self.writes.is_backlogged() || is_execution_behind
     }
 
     /// Returns true if every replica expects a block, even one without frames.

@@ -85,7 +85,7 @@ impl Replica {
             self.peers.live(proposer, self.now).is_some()
         };
         let is_established = self.chain.head().height > Height::ZERO && self.voting.round() == 0;
-        (is_established && is_reachable && self.has_signing_quorum()).then_some(proposer)
+        if is_established && is_reachable && self.has_signing_quorum() { Some(proposer) } else { None }
     }
 
     /// Returns the role for status reports. A replica is a candidate while the voters replace a leader.

@@ -99,10 +99,10 @@ impl Replica {
     /// Returns the timestamp and the tick for a new block.
     pub(crate) fn next_times(&self, wall: LogTime, round: u32, has_tick: bool) -> (LogTime, Option<u64>) {
         let is_leader = round == 0 && self.chain.head().view.leader == self.me;
-        let tick = has_tick.then(|| self.ticks.next(self.now, is_leader));
+        let tick = if has_tick { Some(self.ticks.next(self.now, is_leader)) } else { None };
         // Rounds also fail on a slow network, where the wall clock is still the better time.
         let blames_clocks = self.is_clock_disputed || self.voting.has_refused_timestamp;
-        let continued = self.timestamp_without_clocks(round, tick).filter(|_| blames_clocks);
+        let continued = if blames_clocks { self.timestamp_without_clocks(round, tick) } else { None };
         let timestamp = continued.unwrap_or(wall.max(self.chain.log_time()));
         (timestamp, tick)
     }
@@ -155,7 +155,10 @@ impl Replica {
 
     /// Returns true if a block's timestamp is close enough to the wall clock, or there is no reading of that clock yet.
     fn is_timely(&self, log_time: LogTime, round: u32) -> bool {
-        let Some(wall) = self.wall().filter(|_| !planted!("any-timestamp")) else { return true };
+        let Some(wall) = self.wall() else { return true };
+        if planted!("any-timestamp") {
+            return true;
+        }
         // Log time never decreases, so it stands still while it is ahead of the clocks.
         let expected = wall.max(self.chain.log_time()).as_millis();
         let tolerance = CLOCK_TOLERANCE_MS << round.min(CLOCK_DOUBLINGS_MAX);

@@ -125,7 +125,7 @@ impl Replica {
             self.yield_nomination(now, peer, out);
             return;
         }
-        let yield_at = is_nominee.then(|| now.plus(self.timing.election));
+        let yield_at = if is_nominee { Some(now.plus(self.timing.election)) } else { None };
         self.catch_up = Some(CatchUp { yield_at, ..CatchUp::new(tip, peer, now) });
         self.request_blocks(now, out);
     }
@@ -148,18 +148,24 @@ impl Replica {
     /// A replica that has voted for the view and lacks its no-op asks the leader. The no-op may need its
     /// acknowledgement, and the other peer may be the previous leader, whose silence caused the view change.
     fn source_of(&self, tip: BlockRef) -> Slot {
-        let voter = self.peer_votes.iter().find(|(_, (_, rank))| *rank == tip).map(|(slot, _)| *slot);
         let mut sources = self.sources();
         // A peer with a handicap may be slow to serve blocks too.
         if sources.iter().any(|slot| self.timing.handicap(*slot) == 0) {
             sources.retain(|slot| self.timing.handicap(*slot) == 0);
         }
+
+        if let Some((voter, _)) = self.peer_votes.iter().find(|(_, (_, rank))| *rank == tip) {
+            return *voter;
+        }
         let is_starting = self.chain.head().view < self.view && self.vote.is_some_and(|(voted, _)| voted == self.view);
-        voter
-            .or_else(|| self.leader().filter(|_| is_starting))
-            .or_else(|| sources.iter().copied().find(|slot| *slot != self.view.leader))
-            .or_else(|| sources.first().copied())
-            .unwrap_or(self.me)
+        if is_starting && let Some(leader) = self.leader() {
+            return leader;
+        }
+        let non_leader = sources.iter().copied().find(|slot| *slot != self.view.leader);
+        if let Some(peer) = non_leader {
+            return peer;
+        }
+        sources.first().copied().unwrap_or(self.me)
     }
 
     /// Returns true if so many blocks wait for the disk that fetching must pause.
@@ -393,7 +399,8 @@ impl Replica {
         out: &mut Effects,
     ) {
         // A peer with a newer epoch may follow a leader that this replica does not know as a voter.
-        if current > self.view && (ahead || self.is_counted(current.leader)) && current.leader != self.me {
+        let may_follow = || current.leader != self.me && (ahead || self.is_active_voter(current.leader));
+        if current > self.view && may_follow() {
             self.view = current;
             self.become_follower(now, out);
         }

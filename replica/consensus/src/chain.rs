@@ -117,7 +117,7 @@ impl Chain {
     pub fn configurations_above(&self, height: Height) -> impl Iterator<Item = (Height, &Configuration)> {
         // The last change at or below `height` is in force there. Without one, the base's configuration is.
         let passed = self.changes.partition_point(|(change, _)| *change <= height);
-        let base = (passed == 0).then_some((self.since, &self.configuration));
+        let base = if passed == 0 { Some((self.since, &self.configuration)) } else { None };
         let changes = &self.changes[passed.saturating_sub(1)..];
         base.into_iter().chain(changes.iter().map(|(height, configuration)| (*height, configuration)))
     }
@@ -148,7 +148,8 @@ impl Chain {
             }
             end = end.min(start.prev());
         }
-        second_block || own_view(height) || (self.was_proved && height <= self.base.height)
+        let is_proved_by_base = self.was_proved && height <= self.base.height;
+        second_block || own_view(height) || is_proved_by_base
     }
 
     /// Returns the height of the newest change that the blocks up to `upto` prove to be committed, or the height of the
@@ -226,5 +227,9 @@ impl Chain {
 
 /// Returns true if the header has the epoch of `configuration`, and its change, if any, can be applied to it.
 pub(crate) fn admits(configuration: &Configuration, header: &BlockHeader) -> bool {
-    header.epoch == configuration.epoch() && header.change.is_none_or(|change| configuration.apply(&change).is_ok())
+    if header.epoch != configuration.epoch() {
+        return false;
+    }
+    let Some(change) = header.change else { return true };
+    configuration.apply(&change).is_ok()
 }

@@ -55,8 +55,15 @@ impl FollowerState {
     /// Returns whether another proposal fits above the gap, given the configured and the current window.
     fn may_buffer(&self, configured: u64, window: u64) -> bool {
         let count = self.buffered.len() as u64;
-        let bytes = || self.buffered.values().map(|block| block.body().len() as u64).sum::<u64>();
-        count < BUFFER_WINDOWS * configured || (count < BUFFER_WINDOWS * window && bytes() < PUSH_BYTES_MAX)
+        if count < BUFFER_WINDOWS * configured {
+            return true;
+        }
+        if count >= BUFFER_WINDOWS * window {
+            return false;
+        }
+        // Above the configured window, the size of the proposals counts too.
+        let bytes: u64 = self.buffered.values().map(|block| block.body().len() as u64).sum();
+        bytes < PUSH_BYTES_MAX
     }
 
     /// Returns the start of the election timeout: the leader's last message, or else the start of following.

@@ -411,7 +411,7 @@ impl Replica {
     /// promotion that was later truncated.
     fn readmission_deadline(&self) -> Moment {
         let Role::Leader(leader) = &self.role else { return Moment::NEVER };
-        let is_member = |slot: Slot| self.is_counted(slot) || self.config().member(slot).is_some();
+        let is_member = |slot: Slot| self.is_active_voter(slot) || self.config().member(slot).is_some();
         let locked_out = self.peer_votes.iter().any(|(slot, (view, _))| *view > self.view && is_member(*slot));
         inject!(planted!("muted-voter-stays"), locked_out = false);
         if !locked_out {

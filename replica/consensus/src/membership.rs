@@ -89,7 +89,7 @@ impl Replica {
     /// Returns this replica's membership status according to its own chain.
     pub fn standing(&self) -> Standing {
         let newest = self.config();
-        if self.is_counted(self.me) {
+        if self.is_active_voter(self.me) {
             Standing::Voter
         } else if newest.standbys().contains_key(&self.me) {
             Standing::Standby
@@ -129,7 +129,7 @@ impl Replica {
     }
 
     /// Returns true if `slot` is a voter in an active configuration.
-    pub fn is_counted(&self, slot: Slot) -> bool {
+    pub fn is_active_voter(&self, slot: Slot) -> bool {
         self.active_configs().any(|(_, configuration)| configuration.voter(slot).is_some())
     }
 
@@ -138,7 +138,7 @@ impl Replica {
     /// A recovering replica may not. Its vote would understate what it has acknowledged, and a leader could be elected
     /// without a committed block (counterexample "vote-after-log-loss"). It still follows, acknowledges and fetches.
     pub(crate) fn can_vote(&self) -> bool {
-        self.is_counted(self.me) && self.recovery_target.is_none()
+        self.is_active_voter(self.me) && self.recovery_target.is_none()
     }
 
     /// Returns true if the other voters form a quorum without this replica.
@@ -232,7 +232,7 @@ impl Replica {
     pub(crate) fn change_in_flight(&self) -> Option<Height> {
         let newest = self.chain.newest_since();
         inject!(planted!("two-changes"), newest = Height::ZERO);
-        (newest > self.committed.height).then_some(newest)
+        if newest > self.committed.height { Some(newest) } else { None }
     }
 
     /// Proposes a membership change.
@@ -326,10 +326,8 @@ impl Replica {
         let target = self.best_target(now, least);
         // A fenced leader without a target keeps leading, since a view change would only elect it again. A target that
         // was fenced when it last voted is tried only after a while, when it may have recovered.
-        if !self.is_electable()
-            && target != self.me
-            && (!self.fenced_peers.contains(&target) || self.may_retry_fenced(now))
-        {
+        let may_try_target = || !self.fenced_peers.contains(&target) || self.may_retry_fenced(now);
+        if !self.is_electable() && target != self.me && may_try_target() {
             // Send the commit pointer first. A voter that knows of the committed removal does not need this replica's
             // vote.
             self.heartbeat(out);

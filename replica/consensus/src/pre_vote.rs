@@ -64,9 +64,10 @@ impl Replica {
     /// Returns true if this replica grants pre-votes now. A candidate denies them until its own vote is durable.
     /// Otherwise views could keep changing faster than any disk can record them.
     fn grants_pre_vote(&self, now: Moment) -> bool {
-        self.recovery_target.is_none()
-            && self.would_leave(now)
-            && (matches!(self.role, Role::Follower(_)) || self.vote_is_durable())
+        if self.recovery_target.is_some() || !self.would_leave(now) {
+            return false;
+        }
+        matches!(self.role, Role::Follower(_)) || self.vote_is_durable()
     }
 
     pub(crate) fn on_pre_check(

@@ -54,9 +54,8 @@ impl Replica {
 
     /// Returns the time at which the leader transfers leadership because its own disk is too slow.
     pub(crate) fn slow_disk_deadline(&self) -> Moment {
-        let (Role::Leader(leader), Some((_, first, since))) = (&self.role, self.unsynced.front()) else {
-            return Moment::NEVER;
-        };
+        let Role::Leader(leader) = &self.role else { return Moment::NEVER };
+        let Some((_, first, since)) = self.unsynced.front() else { return Moment::NEVER };
         // A transfer helps only if another voter has synced the block for which the leader still waits.
         let voters = leader.progress.iter().filter(|(slot, _)| self.config().voter(**slot).is_some());
         if voters.map(|(_, progress)| progress.acknowledged).all(|acknowledged| acknowledged < first.height) {
@@ -65,7 +64,10 @@ impl Replica {
 
         let hung = since.plus(HUNG * self.options.slow_disk);
         // The wait starts again after a slow commit, because the leader's disk may be about to recover too.
-        let waiting_since = leader.last_slow_commit.map_or(*since, |at| at.max(*since));
+        let waiting_since = match leader.last_slow_commit {
+            Some(committed_at) => committed_at.max(*since),
+            None => *since,
+        };
         let overdue = waiting_since.plus(self.options.slow_disk);
         let pending = self.unsynced_above(self.committed.height);
         // If a block stays uncommitted, the others have stalled too, or the leader cannot reach enough of them.

@@ -122,7 +122,7 @@ impl Replica {
         if !self.can_vote() {
             return Err(Reject::NotAVoter);
         }
-        if !self.is_counted(next.leader) {
+        if !self.is_active_voter(next.leader) {
             return Err(Reject::UnknownSlot { slot: next.leader });
         }
         if next <= view {

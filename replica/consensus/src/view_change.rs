@@ -152,7 +152,8 @@ impl Replica {
     /// The vote and the head that it names must be durable.
     pub(crate) fn is_locked_out(&self) -> bool {
         let voted = self.vote.is_some_and(|(view, seq)| view == self.view && seq <= self.durable);
-        let silent = self.view.is_nobodys() || (!self.is_counted(self.me) && self.recovery_target.is_none());
+        let is_non_voter = !self.is_active_voter(self.me) && self.recovery_target.is_none();
+        let silent = self.view.is_nobodys() || is_non_voter;
         voted && silent && self.head_record() <= self.durable
     }
 
@@ -196,7 +197,7 @@ impl Replica {
             let handicap = self.timing.handicap(**slot);
             (!fenced, Reverse(nominations(slot)), Reverse(handicap), rank, stays, **slot == self.me)
         };
-        let eligible = pre_vote.grants.iter().filter(|(slot, _)| self.is_counted(**slot));
+        let eligible = pre_vote.grants.iter().filter(|(slot, _)| self.is_active_voter(**slot));
         let (&nominee, _) = eligible.max_by_key(preference).expect("a quorum is not empty");
 
         let view = View::new(pre_vote.view.round, nominee);
@@ -224,7 +225,7 @@ impl Replica {
             }
         }
 
-        let unknown = !self.is_counted(view.leader);
+        let unknown = !self.is_active_voter(view.leader);
         if unknown || !self.can_vote() {
             // A replica votes only for a leader that it knows as a voter. If it has missed membership changes, or is
             // recovering, it first fetches the sender's chain. The sender will repeat its vote.
@@ -289,7 +290,8 @@ impl Replica {
     /// Becomes leader if this replica is the nominee, a quorum has voted, and it has the highest chain among the
     /// voters. If it lacks that chain, it starts to fetch it.
     pub(crate) fn try_to_lead(&mut self, now: Moment, out: &mut Effects) {
-        let (Role::Candidate(_), Some((voted, seq))) = (&self.role, self.vote) else { return };
+        let Role::Candidate(_) = &self.role else { return };
+        let Some((voted, seq)) = self.vote else { return };
         // The nominee's own vote counts only once it is durable, like any other.
         if self.view.leader != self.me || voted != self.view || seq > self.durable || !self.can_vote() {
             return;
@@ -383,7 +385,10 @@ impl Replica {
         let timeout = follower.last_contact().plus(self.timing.election);
         // Give the other followers a moment to notice the disconnect. Until they do, they deny the pre-vote.
         let early = follower.disconnected_at.map(|at| at.plus(self.options.heartbeat / DISCONNECT_DELAY_DIVISOR));
-        let first_deadline = early.map_or(timeout, |early| early.min(timeout));
+        let first_deadline = match early {
+            Some(early) => early.min(timeout),
+            None => timeout,
+        };
         first_deadline.plus(place as u64 * self.options.heartbeat)
     }
 
@@ -402,7 +407,7 @@ impl Replica {
     }
 
     pub(crate) fn candidate_deadline(&self, candidate: &CandidateState) -> Moment {
-        if !self.is_counted(self.me) {
+        if !self.is_active_voter(self.me) {
             return Moment::NEVER;
         }
         if !self.vote_is_durable() || !self.sends_pre_votes() {
@@ -434,11 +439,11 @@ impl Replica {
 
     /// Repeats the vote, and starts a pre-vote for the next view if this one does not start in time.
     pub(crate) fn tick_candidate(&mut self, now: Moment, out: &mut Effects) {
-        let counted = self.is_counted(self.me);
+        let is_voter = self.is_active_voter(self.me);
         let can_vote = self.can_vote();
         let durable = self.durable;
         let Role::Candidate(candidate) = &mut self.role else { return };
-        if now >= candidate.retry_at && counted {
+        if now >= candidate.retry_at && is_voter {
             candidate.retry_at = now.plus(2 * self.options.heartbeat);
             let sent = candidate.sent_after <= durable;
             inject!(planted!("timeout-repeated"), sent = true);

@@ -129,7 +129,7 @@ impl ConsensusView for CrashConsensus {
     }
 
     fn is_voter(&self, slot: Slot) -> bool {
-        self.replica.is_counted(slot)
+        self.replica.is_active_voter(slot)
     }
 
     fn is_quorum(&self, slots: &BTreeSet<Slot>) -> bool {
