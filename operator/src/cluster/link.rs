@@ -69,7 +69,7 @@ fn permits_old_image(service: &Service, mode: &TlsMode) -> bool {
 
 /// Classifies a failure by its text. The result only selects a message for the status.
 pub fn classify(error: &str) -> Contact {
-    if error.contains("rejected this certificate") || error.contains("the other end's certificate") {
+    if lockstep_tls::is_certificate_refusal(error) {
         Contact::Rejected
     } else if error.contains("TLS") {
         Contact::NoHandshake

@@ -28,10 +28,20 @@ pub(crate) fn webpki_error(error: &Error) -> Option<&webpki::Error> {
     other.0.downcast_ref()
 }
 
+/// The starts of the explanations in which one end has refused the other's certificate.
+const OURS_REJECTED: &str = "the other end rejected this certificate";
+const THEIRS: &str = "the other end's certificate";
+
+/// Returns true if a message includes an [explanation](explain) that one end has refused the other's certificate. It is
+/// for the released errors that keep only the text of their cause.
+pub fn is_certificate_refusal(message: &str) -> bool {
+    message.contains(OURS_REJECTED) || message.contains(THEIRS)
+}
+
 /// Explains an error if a TLS failure is among its causes. In TLS 1.3, a client learns that its certificate was
 /// rejected only from the first read after the handshake, so pass the errors of requests too.
 pub fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
-    let rejected = |reason: &str| format!("the other end rejected this certificate: {reason}");
+    let rejected = |reason: &str| format!("{OURS_REJECTED}: {reason}");
     Some(match tls_cause(error)? {
         Error::AlertReceived(alert) => match alert {
             AlertDescription::CertificateExpired => rejected("it has expired or is not valid yet"),
@@ -46,10 +56,10 @@ pub fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
             _ => format!("the other end aborted the TLS handshake: {alert:?}"),
         },
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            format!("the other end's certificate comes from a CA that is not in {CA_FILE}")
+            format!("{THEIRS} comes from a CA that is not in {CA_FILE}")
         }
         error @ Error::InvalidCertificate(_) => {
-            format!("the other end's certificate is invalid: {}", explain_certificate(error, CA_FILE))
+            format!("{THEIRS} is invalid: {}", explain_certificate(error, CA_FILE))
         }
         Error::NoCertificatesPresented => "the other end presented no certificate".to_owned(),
         Error::InvalidMessage(_) => "the other end does not speak TLS".to_owned(),

@@ -17,9 +17,9 @@ use rustls::{CertificateError, ClientConfig, ServerConfig, SupportedProtocolVers
 
 use crate::algorithms;
 use crate::error::TlsError;
+use crate::etcd_clients::{EtcdClientVerifier, Guests};
 use crate::explain::webpki_error;
 use crate::fields::Fields;
-use crate::guests::{GuestVerifier, Guests};
 use crate::identity::{Identity, Principal};
 use crate::info::{CertificateInfo, malformed, parse_certificates, plain_text};
 use crate::roots::{Roots, Usage};
@@ -211,8 +211,8 @@ impl Material {
 
     /// Returns the configuration for a client port that serves etcd's API. It also accepts TLS 1.2, which is all that
     /// some releases of etcd's Go client offer.
-    pub fn etcd_server_config(&self, guests: Guests) -> Arc<ServerConfig> {
-        let verifier = Arc::new(GuestVerifier::new(&self.any_holder, guests));
+    pub fn etcd_server_config(&self, anonymous: Guests) -> Arc<ServerConfig> {
+        let verifier = Arc::new(EtcdClientVerifier::new(&self.any_holder, anonymous));
         server_config(self.for_clients.crypto_provider(), &[&TLS13, &TLS12], &self.own, verifier)
     }
 
@@ -221,7 +221,7 @@ impl Material {
         server_config(self.for_clients.crypto_provider(), &[&TLS13, &TLS12], &self.own, Arc::new(NoClientAuth))
     }
 
-    /// Like [`Self::verify_caller`], for a guest's chain. It needs no identity.
+    /// Like [`Self::verify_caller`], for an anonymous client's chain. It needs no identity.
     ///
     /// # Errors
     /// A handshake with this chain would fail at `now`.

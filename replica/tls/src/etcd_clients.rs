@@ -23,23 +23,23 @@ pub struct Guests {
     pub without_identity: bool,
 }
 
-/// Accepts the certificates of one service, and its guests.
+/// Accepts the certificates of one service, and the anonymous clients that `anonymous` allows.
 #[derive(Debug)]
-pub(crate) struct GuestVerifier {
+pub(crate) struct EtcdClientVerifier {
     holders: Arc<Verifier>,
-    guests: Guests,
+    anonymous: Guests,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl GuestVerifier {
-    pub fn new(holders: &Arc<Verifier>, guests: Guests) -> Self {
-        GuestVerifier { holders: Arc::clone(holders), guests, algorithms: holders.algorithms }
+impl EtcdClientVerifier {
+    pub fn new(holders: &Arc<Verifier>, anonymous: Guests) -> Self {
+        EtcdClientVerifier { holders: Arc::clone(holders), anonymous, algorithms: holders.algorithms }
     }
 }
 
-impl ClientCertVerifier for GuestVerifier {
+impl ClientCertVerifier for EtcdClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
-        !self.guests.without_certificate
+        !self.anonymous.without_certificate
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -53,7 +53,7 @@ impl ClientCertVerifier for GuestVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let identity = || CertificateInfo::from_der(leaf).and_then(|info| info.identity());
-        if self.guests.without_identity && matches!(identity(), Err(TlsError::Uris(0))) {
+        if self.anonymous.without_identity && matches!(identity(), Err(TlsError::Uris(0))) {
             self.holders.roots.verify(Usage::Client, leaf, intermediates, now)?;
             return Ok(ClientCertVerified::assertion());
         }
