@@ -413,7 +413,13 @@ impl AdminClient {
             None if endpoint::page_status(status).is_some() => {
                 AdminError::Unreachable { address, reason: crate::connection::describe_status(status) }
             }
-            None => AdminError::Refused { address, code: status.code(), message: status.message().to_owned() },
+            None => {
+                let mut message = status.message().to_owned();
+                if endpoint::requires_tls(status) {
+                    message.push_str(endpoint::MADE_IN_PLAINTEXT);
+                }
+                AdminError::Refused { address, code: status.code(), message }
+            }
         }
     }
 

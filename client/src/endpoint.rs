@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lockstep_tls::Certificates;
+use lockstep_types::causes;
 use lockstep_wire::limits;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -61,7 +62,7 @@ pub(crate) fn endpoint(address: &str) -> Result<Endpoint, String> {
         }
     }
 
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| describe(&error))?;
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| causes::describe(&error))?;
     if endpoint.uri().port().is_none() {
         return Err(format!("the port is missing; the default client port is {}", limits::CLIENT_PORT));
     }
@@ -75,33 +76,9 @@ pub(crate) fn endpoint(address: &str) -> Result<Endpoint, String> {
         .tcp_nodelay(true))
 }
 
-/// Formats an error and its causes on one line. The transport's outer errors alone are uninformative.
-pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        // Some errors include their cause in their own text.
-        if !text.ends_with(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
-        }
-        source = cause.source();
-    }
-    text
-}
-
-/// Returns the last error in the chain of sources.
-pub(crate) fn innermost<'a>(mut error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error
-}
-
 /// Describes the innermost cause, which is the useful part of a connection error.
 pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let text = innermost(error).to_string();
+    let text = causes::innermost(error).to_string();
     // The HTTP/2 library reports this when the server speaks another protocol, such as HTTP/1. The match affects only
     // the wording.
     if text.starts_with("connection error detected: ") { format!("{} ({text})", wrong_port_message()) } else { text }
@@ -115,11 +92,9 @@ pub(crate) fn requires_tls(status: &Status) -> bool {
     status.code() == Code::Unauthenticated && status.metadata().contains_key(NEVER_PROPOSED)
 }
 
-/// Like [`requires_tls`], for the released `AdminError::Refused`, which cannot keep the metadata. The message is the
-/// replica's, and the replica may run an older release.
-pub(crate) fn message_requires_tls(code: Code, message: &str) -> bool {
-    code == Code::Unauthenticated && message.contains("TLS")
-}
+/// Ends the message of a call for which [`requires_tls`] held. The released `AdminError::Refused` cannot keep the
+/// metadata, and the replica's own words may change.
+pub(crate) const MADE_IN_PLAINTEXT: &str = " (the call was made in plaintext)";
 
 /// Returns the HTTP status of a response that was not gRPC, such as a proxy's error page. The transport derives a gRPC
 /// code from it, and keeps the number only in its message.

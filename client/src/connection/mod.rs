@@ -8,7 +8,7 @@ use std::time::Duration;
 use lockstep_session::Target;
 use lockstep_session::signed::Response;
 use lockstep_tls::Certificates;
-use lockstep_types::ServiceId;
+use lockstep_types::{ServiceId, causes};
 use lockstep_wire::v1::client_client::ClientClient;
 use lockstep_wire::{WireError, convert, limits, v1};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -62,12 +62,12 @@ impl Cause {
 
     /// Returns the cause of a failure to connect.
     fn of_transport(error: &(dyn std::error::Error + 'static)) -> Self {
-        Cause { reason: endpoint::root_cause(error), is_denial: endpoint::innermost(error).is::<Denied>() }
+        Cause { reason: endpoint::root_cause(error), is_denial: causes::innermost(error).is::<Denied>() }
     }
 
     /// Returns the cause of a failed call. A channel reconnects by itself, so a call can also fail in a handshake.
     fn of_status(status: &Status) -> Self {
-        Cause { reason: describe_status(status), is_denial: endpoint::innermost(status).is::<Denied>() }
+        Cause { reason: describe_status(status), is_denial: causes::innermost(status).is::<Denied>() }
     }
 }
 

@@ -3,7 +3,6 @@
 //! A registry or an issuer chooses its redirects. A registry also chooses its token server, and receives the token that
 //! this returns. It could otherwise obtain the credentials of the operator's node.
 
-use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use reqwest::Url;
@@ -46,14 +45,6 @@ impl Resolve for Resolver {
             Ok(Box::new(addresses.into_iter()) as Addrs)
         })
     }
-}
-
-/// Returns the innermost cause. The outer errors add only URLs, which may contain tokens that change with each attempt.
-pub fn root_cause<'a>(mut error: &'a (dyn Error + 'static)) -> &'a dyn Error {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error
 }
 
 #[cfg(test)]

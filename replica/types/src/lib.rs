@@ -25,6 +25,7 @@
 //! | [`kv`] | The requests and replies of the built-in key-value state machine |
 //! | [`limits`] | The size limits that all replicas enforce |
 //! | [`readiness`] | [`NotReadyCode`], the reason why a replica is not ready |
+//! | [`causes`] | The chain of an error's sources |
 #![cfg_attr(not(test), no_std)]
 
 extern crate alloc;
@@ -32,6 +33,7 @@ extern crate alloc;
 pub mod attempt;
 pub mod block;
 pub mod caller;
+pub mod causes;
 pub mod code;
 pub mod codec;
 pub mod command;

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use lockstep_types::ServiceId;
+use lockstep_types::{ServiceId, causes};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
@@ -296,7 +296,7 @@ impl Folder {
 }
 
 fn failed(action: &'static str, object: String, error: &object_store::Error) -> BackupError {
-    match innermost(error).downcast_ref() {
+    match causes::innermost(error).downcast_ref() {
         Some(Failure::Denied { advice, cause }) => BackupError::Denied { action, object, advice, cause: cause.clone() },
         Some(Failure::Final(cause)) => BackupError::Refused(format!("failed to {action} {object}: {cause}")),
         Some(Failure::Transient(cause)) => BackupError::Store { action, object, cause: cause.clone() },
@@ -304,14 +304,9 @@ fn failed(action: &'static str, object: String, error: &object_store::Error) -> 
     }
 }
 
-/// Returns the innermost cause of an error. The outer ones only repeat the request.
-fn innermost<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
-    error.source().map_or(error, innermost)
-}
-
 /// Describes the innermost cause of an error. An S3 error document is reduced to its code and its message.
 pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
-    let cause = innermost(error).to_string();
+    let cause = causes::innermost(error).to_string();
     let document_start = cause.find('<').unwrap_or(cause.len());
     let (status, document) = cause.split_at(document_start);
     s3::summary(status.trim_end_matches([':', ' ', '\n']), document)

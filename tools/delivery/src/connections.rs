@@ -3,13 +3,12 @@
 //! A client resolves a name only for a new connection, and keeps a busy one for ever. After a DNS failover, it would go
 //! on using an old address that still answers. The pool is therefore replaced regularly, and sooner after a failure.
 
-use std::error::Error;
-use std::iter::successors;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lockstep_delivery_queue::Setback;
 use lockstep_tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, ServerTrust};
+use lockstep_types::causes;
 use lockstep_types::outbox::{BODY_BYTES_MAX, HttpResponse};
 use reqwest::{Client, ClientBuilder, Request, redirect};
 use rustls::pki_types::pem::PemObject;
@@ -128,7 +127,7 @@ fn classify(error: &reqwest::Error) -> ExchangeError {
     let detail = root_cause(error);
     if error.is_builder() {
         ExchangeError::Permanent(Setback::new(format!("the request is invalid: {detail}"), false))
-    } else if causes(error).filter_map(|cause| cause.downcast_ref()).any(hyper::Error::is_parse_too_large) {
+    } else if causes::chain(error).filter_map(|cause| cause.downcast_ref()).any(hyper::Error::is_parse_too_large) {
         ExchangeError::Permanent(Setback::new("the headers of the answer are too large to read", true))
     } else if error.is_connect() {
         ExchangeError::Transient(Setback::new(format!("cannot connect: {detail}"), false))
@@ -155,12 +154,8 @@ fn with_tls(builder: ClientBuilder, secret: &Secret) -> Result<ClientBuilder, &'
     Ok(builder.tls_backend_preconfigured(config))
 }
 
-fn causes(error: &reqwest::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
-    successors(error.source(), |cause| (*cause).source())
-}
-
 fn root_cause(error: &reqwest::Error) -> String {
-    causes(error).last().unwrap_or(error).to_string()
+    causes::innermost(error).to_string()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use lockstep_api::resource::{ConfigMapKey, WebIssuer};
 use lockstep_tls::ServerTrust;
+use lockstep_types::causes;
 use lockstep_users::discovery::{self, REDIRECTS_MAX, REQUEST_TIMEOUT};
 use reqwest::header::{ACCEPT, LOCATION};
 use reqwest::{Client, Response, Url, redirect};
@@ -174,5 +175,7 @@ pub(super) fn check(url: &Url) -> Result<(), String> {
 }
 
 fn explain(error: &reqwest::Error) -> String {
-    quoted(&ServerTrust::explain(error, CA_FIELD).unwrap_or_else(|| addresses::root_cause(error).to_string()))
+    // The outer errors add only URLs, which may contain tokens that change with each attempt.
+    let root_cause = || causes::innermost(error).to_string();
+    quoted(&ServerTrust::explain(error, CA_FIELD).unwrap_or_else(root_cause))
 }

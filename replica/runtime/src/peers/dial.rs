@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lockstep_replica_net::transport::{CertificateLease, LeaseState, Link};
-use lockstep_types::Slot;
+use lockstep_types::{Slot, causes};
 use lockstep_wire::{limits, v1};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -377,12 +377,10 @@ async fn pump(drain: &Drain<'_>, frames: &Frames, peers: &Peers, peer: &PeerProc
 
 /// Returns the innermost cause of an error. The transport's outer errors are too generic to be useful.
 fn describe(status: &Status) -> String {
-    let mut text = status.message().to_owned();
-    let mut source = status.source();
-    while let Some(cause) = source {
-        text = cause.to_string();
-        source = cause.source();
-    }
+    let text = match status.source() {
+        Some(source) => causes::innermost(source).to_string(),
+        None => status.message().to_owned(),
+    };
     // The peer chooses the message.
     text.chars().filter(|character| !character.is_control()).take(ERROR_CHARS_MAX).collect()
 }

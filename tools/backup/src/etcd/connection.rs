@@ -15,6 +15,7 @@ use lockstep_etcd::pb::lease_client::LeaseClient;
 use lockstep_etcd::pb::maintenance_client::MaintenanceClient;
 use lockstep_etcd::pb::watch_client::WatchClient;
 use lockstep_etcd::pb::watch_request::RequestUnion;
+use lockstep_types::causes;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -265,7 +266,7 @@ async fn dial(tls: Arc<ClientConfig>, uri: Uri) -> Result<TokioIo<TlsStream<TcpS
 
 /// Describes a failed call. Only the innermost cause of a transport error is informative.
 pub(super) fn describe(status: &Status) -> String {
-    match std::iter::successors(status.source(), |&error| error.source()).last() {
+    match status.source().map(causes::innermost) {
         Some(cause) => format!("the connection failed: {cause}; check the URL and the certificates"),
         None if status.message().is_empty() => format!("the server answered {:?}", status.code()),
         None => status.message().to_owned(),

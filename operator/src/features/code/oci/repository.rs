@@ -9,13 +9,14 @@
 use std::time::Duration;
 
 use lockstep_tls::ServerTrust;
+use lockstep_types::causes;
 use oci_spec::distribution::Reference;
 use reqwest::header::{ACCEPT, LOCATION, WWW_AUTHENTICATE};
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url, redirect};
 use serde::Deserialize;
 
 use super::Pull;
-use crate::cluster::addresses::{self, root_cause};
+use crate::cluster::addresses;
 use crate::features::code::problem::{Cause, Problem, quote};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -257,7 +258,8 @@ impl<'a> Repository<'a> {
 
     /// Explains a request that got no complete response.
     fn failed(&self, server: &str, error: &reqwest::Error) -> Problem {
-        let cause = quote(root_cause(error));
+        // The outer errors add only URLs, which may contain tokens that change with each attempt.
+        let cause = quote(causes::innermost(error));
         self.pull.unreachable(if error.is_timeout() {
             format!("{server} did not respond in time")
         } else if server == REGISTRY && cause.contains("InvalidContentType") {
@@ -282,7 +284,7 @@ fn client(pull: &Pull) -> Result<Client, Problem> {
         .read_timeout(READ_TIMEOUT)
         .user_agent(concat!("lockstep-operator/", env!("CARGO_PKG_VERSION")))
         .build()
-        .map_err(|error| unusable(quote(root_cause(&error))))
+        .map_err(|error| unusable(quote(causes::innermost(&error))))
 }
 
 /// Returns the host and the port. The rest of a URL may contain a secret.

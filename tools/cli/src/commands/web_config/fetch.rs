@@ -1,9 +1,9 @@
 //! Fetches an issuer's keys by OpenID Connect discovery.
 
-use std::error::Error;
 use std::path::Path;
 
 use lockstep_tls::ServerTrust;
+use lockstep_types::causes;
 use lockstep_users::discovery::{self, REDIRECTS_MAX, REQUEST_TIMEOUT};
 use reqwest::header::ACCEPT;
 use reqwest::redirect::{Attempt, Policy};
@@ -120,8 +120,7 @@ fn explain(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return format!("no response within {REQUEST_TIMEOUT:?}");
     }
-    let error: &(dyn Error + 'static) = error;
-    let root = std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error);
+    let root = causes::innermost(error);
     ServerTrust::explain(error, "--issuer-ca").unwrap_or_else(|| root.to_string())
 }
 

@@ -239,16 +239,7 @@ pub fn causes(error: &(dyn std::error::Error + 'static)) -> String {
     if let Some(kube::Error::Service(inner)) = error.downcast_ref() {
         return causes(&**inner);
     }
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let message = cause.to_string();
-        if !text.contains(&message) {
-            text += &format!(": {message}");
-        }
-        source = cause.source();
-    }
-    text
+    lockstep_types::causes::describe(error)
 }
 
 #[cfg(test)]
