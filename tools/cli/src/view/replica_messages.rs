@@ -3,6 +3,7 @@
 //! The command line may run against replicas of an older release, so a phrase stays here for as long as any supported
 //! release uses it.
 
+use lockstep_client::NotReadyCode;
 use serde_json::Value;
 
 /// The prefix of the line that a replica prints when it exits with an error.
@@ -83,9 +84,13 @@ fn tail(log: &str) -> impl Iterator<Item = &str> {
     log.lines().rev().map(str::trim).filter(|line| !line.is_empty()).take(TAIL_LINES)
 }
 
-/// Returns `true` if a replica's reason for not being ready is that it is recovering its log.
-pub fn is_log_recovery(reason: &str) -> bool {
-    reason.contains("log was damaged")
+/// Returns `true` if a replica is not ready because it is recovering its log.
+pub fn is_log_recovery(code: Option<NotReadyCode>, reason: &str) -> bool {
+    match code {
+        // An older release sends no code.
+        None | Some(NotReadyCode::Unknown) => reason.contains("log was damaged"),
+        Some(code) => code == NotReadyCode::RecoveringLog,
+    }
 }
 
 /// Returns `true` if an error means that the replica's disk is full or nearly full.

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-use lockstep_client::{AdminClient, AdminError, Membership, ReplicaStatus, Role, StateDoubt};
+use lockstep_client::{AdminClient, AdminError, Membership, ReplicaStatus, Role, StateDoubt, StatusReport};
 use lockstep_types::{FaultModel, Genesis};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -37,18 +37,19 @@ impl Fleet {
     /// Fetches every replica's status. Prints new warnings, and the recovery of replicas that were reported unhealthy.
     async fn poll(&mut self) -> Result<Vec<Option<ReplicaStatus>>, StopReason> {
         let requested_at = Instant::now();
-        let mut statuses = self.supervise_until(fetch_statuses(&self.admins())).await?;
-        for (index, response) in statuses.iter_mut().enumerate() {
+        let mut reports = self.supervise_until(fetch_reports(&self.admins())).await?;
+        for (index, response) in reports.iter_mut().enumerate() {
             let replica = &mut self.replicas[index];
             // Discard the response of a process that has exited since the request.
             let is_same_process = matches!(replica.process, Process::Running { since, .. } if since <= requested_at);
             if !is_same_process {
                 *response = None;
             }
-            let Some(status) = response else { continue };
+            let Some(report) = response else { continue };
+            let status = &report.status;
             replica.last_response = Instant::now();
 
-            let current_warning = warning(status);
+            let current_warning = warning(report);
             if let Some(message) = &current_warning
                 && replica.warning != current_warning
             {
@@ -68,7 +69,7 @@ impl Fleet {
                 }
             }
         }
-        Ok(statuses)
+        Ok(statuses_of(reports))
     }
 
     /// Prints a hint, once, for each replica whose process is running but does not respond.
@@ -337,7 +338,7 @@ impl Fleet {
         let admins = self.admins();
         let found = async {
             loop {
-                let statuses = fetch_statuses(&admins).await;
+                let statuses = statuses_of(fetch_reports(&admins).await);
                 match ready_leader(&statuses) {
                     Some((index, leader)) if (leader.replica, leader.boot) != (before.replica, before.boot) => {
                         return index;
@@ -400,29 +401,34 @@ impl Fleet {
 }
 
 /// Returns a warning if a running replica reports divergence or is recovering its log.
-fn warning(status: &ReplicaStatus) -> Option<String> {
+fn warning(report: &StatusReport) -> Option<String> {
+    let status = &report.status;
     if let Some(divergence) = &status.divergence
         && divergence.doubt != StateDoubt::Over
     {
         return Some(divergence.text.clone());
     }
     match &status.not_ready {
-        Some(reason) if is_log_recovery(reason) => Some(format!("is not ready: {reason}")),
+        Some(reason) if is_log_recovery(report.not_ready_code, reason) => Some(format!("is not ready: {reason}")),
         _ => None,
     }
 }
 
 /// Fetches the status of all replicas concurrently. An entry is `None` if the replica did not respond.
-async fn fetch_statuses(admins: &[AdminClient]) -> Vec<Option<ReplicaStatus>> {
+async fn fetch_reports(admins: &[AdminClient]) -> Vec<Option<StatusReport>> {
     let mut requests = JoinSet::new();
     for (index, admin) in admins.iter().cloned().enumerate() {
-        requests.spawn(async move { (index, admin.status().await.ok()) });
+        requests.spawn(async move { (index, admin.status_report().await.ok()) });
     }
-    let mut statuses = vec![None; admins.len()];
+    let mut reports = vec![None; admins.len()];
     while let Some(Ok((index, response))) = requests.join_next().await {
-        statuses[index] = response;
+        reports[index] = response;
     }
-    statuses
+    reports
+}
+
+fn statuses_of(reports: Vec<Option<StatusReport>>) -> Vec<Option<ReplicaStatus>> {
+    reports.into_iter().map(|report| Some(report?.status)).collect()
 }
 
 /// Returns the ready leader with the highest view.

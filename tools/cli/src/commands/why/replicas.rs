@@ -169,7 +169,7 @@ fn no_leader(
 
     let damaged: Vec<String> = reachable
         .iter()
-        .filter(|(_, status)| status.not_ready.as_deref().is_some_and(is_log_recovery))
+        .filter(|(row, status)| status.not_ready.as_ref().is_some_and(|why| is_log_recovery(row.not_ready_code, why)))
         .map(|(row, _)| context.name(row))
         .collect();
     if !prevent_quorum(&damaged) {
@@ -332,7 +332,7 @@ fn check_replica(
         if is_stuck {
             let next = "check its disk, which may be full, failing or overloaded";
             found.push(problem(Reason::ReplicaNotReady, format!("not ready: {why}"), next));
-        } else if status.leader.is_none() && is_log_recovery(why) {
+        } else if status.leader.is_none() && is_log_recovery(row.not_ready_code, why) {
             let next = "it fetches the missing blocks from any replica that has them";
             found.push(Finding::new(Severity::Note, Reason::CatchingUp, name, why.clone(), next));
         } else if knows_leader && !has_known_cause(row) {
