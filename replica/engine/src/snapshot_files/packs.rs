@@ -82,6 +82,10 @@ impl<D: Disk> Files for DataFiles<D> {
         }
         self.disk()?.replace(&file_name(FileId::Pack(pack)), contents)
     }
+
+    fn requires_guard(&self) -> bool {
+        true
+    }
 }
 
 impl<D> fmt::Debug for DataFiles<D> {

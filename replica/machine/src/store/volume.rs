@@ -3,7 +3,9 @@
 //! A read returns verified bytes or does not return at all: it unwinds to the nearest [`try_reading`]. Hundreds of
 //! places read the state, and none of them could go on without the data. With a `Result` or a flag, one that forgot to
 //! check would take a bad sector for a missing key, and make that a reply. Here, one that forgets ends its thread or task.
+//! A debug build of a replica finds such a place at its first read, without waiting for a bad sector.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -59,6 +61,11 @@ pub trait Files: fmt::Debug + Send + Sync {
 
     /// Notes that no store uses a pack any longer. It must not block. [`Volume::take_events`] reports the same.
     fn release(&self, _pack: u64) {}
+
+    /// Returns true if the process must outlive a failed read, so that every read needs [`try_reading`].
+    fn requires_guard(&self) -> bool {
+        false
+    }
 }
 
 /// The sizes with which a replica lays out and caches its files. No result depends on them.
@@ -95,7 +102,20 @@ pub struct ReadFault {
 /// # Errors
 /// A file cannot be read. Whatever the code was changing must be discarded.
 pub fn try_reading<T>(read: impl FnOnce() -> T) -> Result<T, ReadFault> {
-    catch_unwind(AssertUnwindSafe(read)).map_err(|payload| *payload.downcast().unwrap_or_else(|it| resume_unwind(it)))
+    let was_guarded = cfg!(debug_assertions) && IS_GUARDED.replace(true);
+    let result = catch_unwind(AssertUnwindSafe(read));
+    if cfg!(debug_assertions) {
+        IS_GUARDED.set(was_guarded);
+    }
+    result.map_err(|payload| match payload.downcast::<ReadFault>() {
+        Ok(fault) => *fault,
+        Err(other_panic) => resume_unwind(other_panic),
+    })
+}
+
+thread_local! {
+    /// Whether this thread is within [`try_reading`]. Only a debug build keeps track.
+    static IS_GUARDED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// What has happened to the files since the last [`Volume::take_events`], on any thread.
@@ -245,10 +265,12 @@ impl File {
 
     /// Reads a filter or an index.
     pub fn index(&self, block: Block) -> Arc<[u8]> {
+        self.assert_guarded();
         self.volume.indexes.get_or_load((self.serial, block.offset, block.bytes), || self.read(&[block]))
     }
 
     pub fn page(&self, block: Block) -> Arc<[u8]> {
+        self.assert_guarded();
         self.volume.pages.get_or_load((self.serial, block.offset, block.bytes), || self.read(&[block]))
     }
 
@@ -268,6 +290,7 @@ impl File {
 
     /// Reads consecutive blocks at once, past the caches.
     pub fn read(&self, blocks: &[Block]) -> Arc<[u8]> {
+        self.assert_guarded();
         let bytes = blocks.iter().map(|block| block.bytes as usize).sum();
         let mut contents: Arc<[u8]> = std::iter::repeat_n(0, bytes).collect();
         let buffer = Arc::get_mut(&mut contents).expect("the buffer is new");
@@ -286,6 +309,11 @@ impl File {
             resume_unwind(Box::new(fault));
         }
         contents
+    }
+
+    /// It also applies to a block that is in a cache, because the next read of it may go to the disk.
+    fn assert_guarded(&self) {
+        debug_assert!(IS_GUARDED.get() || !self.volume.files.requires_guard(), "a read outside of try_reading");
     }
 
     fn read_verified(&self, blocks: &[Block], buffer: &mut [u8]) -> io::Result<()> {
