@@ -23,6 +23,9 @@ pub mod rules;
 mod schema;
 pub mod spec;
 pub mod status;
+// Like `replica_options`, it is not part of the stable API.
+#[doc(hidden)]
+pub mod transition;
 pub mod validate;
 
 pub use parse::parse;

@@ -92,7 +92,7 @@ fn reported(genesis: &Genesis, observed: &Observed) -> Option<(usize, Option<Usa
 
 /// Returns the quota in the terms of `spec.quota`, where `None` is the automatic one.
 fn explicit_quota(usage: Option<Usage>) -> Option<NonZeroU64> {
-    usage.filter(|usage| !usage.quota_automatic)?.quota_bytes.and_then(NonZeroU64::new)
+    usage?.explicit_quota()
 }
 
 #[cfg(test)]

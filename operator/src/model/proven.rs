@@ -8,12 +8,14 @@ use std::collections::BTreeMap;
 
 use lockstep_api::resource::{Destination, ProvenStatus, SecurityContext, Spec, Status};
 use lockstep_api::spec::{ImagePullPolicy, PodOptions};
-use lockstep_types::outbox::DESTINATIONS_MAX;
+use lockstep_api::transition::{self, Transition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::model::validate::Service;
+
+const _: () = assert!(transition::DESTINATIONS_MAX == lockstep_types::outbox::DESTINATIONS_MAX);
 
 /// What other pods inherit from the replicas.
 #[derive(Serialize, Deserialize)]
@@ -24,18 +26,6 @@ struct PodSettings {
     pod: PodOptions,
     security: Option<SecurityContext>,
     labels: BTreeMap<String, String>,
-}
-
-/// How the destinations in force differ from those of the spec.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Transition {
-    /// They are the same.
-    #[default]
-    Complete,
-    /// The earlier ones are in force beside the new ones. These destinations of the spec keep their earlier settings.
-    Retaining(Vec<String>),
-    /// Only the earlier ones are in force, because both together would be too many.
-    Overfull,
 }
 
 /// Decodes a record. One that another release wrote in another form counts as absent.
@@ -70,25 +60,11 @@ pub fn destinations(spec: &Spec, status: &Status, image: &str) -> (Vec<Destinati
     let code = spec.state_machine.wasm.as_ref();
     let runs_other_code = code.zip(status.code.as_ref()).is_some_and(|(wanted, active)| wanted.sha256 != active.sha256);
     let has_other_image = pod_settings(status).is_some_and(|proven| proven.image != image);
-    let earlier: Vec<Destination> = match read(status, |proven| &proven.destinations) {
-        Some(earlier) if runs_other_code || has_other_image => earlier,
-        _ => return (wanted.to_vec(), Transition::Complete),
-    };
-
-    // The order is that of the earlier list, so that a mere removal does not restart the worker. The type is part of
-    // the declaration, for which the new code waits.
-    let mut both: Vec<Destination> = Vec::new();
-    for old in &earlier {
-        let retyped = wanted.iter().find(|new| new.name == old.name && new.is_lockstep() != old.is_lockstep());
-        both.push(retyped.unwrap_or(old).clone());
+    let earlier: Option<Vec<Destination>> = read(status, |proven| &proven.destinations);
+    match earlier {
+        Some(earlier) if runs_other_code || has_other_image => transition::between(&earlier, wanted),
+        _ => (wanted.to_vec(), Transition::Complete),
     }
-    let added = wanted.iter().filter(|new| earlier.iter().all(|old| old.name != new.name));
-    both.extend(added.cloned());
-    if both.len() > DESTINATIONS_MAX {
-        return (earlier, Transition::Overfull);
-    }
-    let withheld = wanted.iter().filter(|new| !both.contains(new)).map(|new| new.name.clone()).collect();
-    (both, Transition::Retaining(withheld))
 }
 
 /// Returns the next value of `status.proven`. `has_run` is true if a replica is ready with the template of the spec.

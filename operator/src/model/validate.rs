@@ -20,12 +20,13 @@ use lockstep_api::resource::{
 };
 use lockstep_api::rules;
 use lockstep_api::spec::{ImagePullPolicy, OnDelete, PodOptions};
+use lockstep_api::transition::Transition;
 use lockstep_types::retention::RetentionPeriods;
 use lockstep_types::{FaultModel, Genesis, ServiceId};
 use thiserror::Error;
 
 use crate::model::code::Wanted;
-use crate::model::proven::{self, Transition};
+use crate::model::proven;
 use crate::model::site::{Place, Site};
 use crate::model::tls_settings;
 

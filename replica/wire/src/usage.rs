@@ -46,6 +46,14 @@ impl Usage {
     /// The share of the quota, in percent, from which the state counts as nearly full.
     pub const NEARLY_FULL_PERCENT: u64 = 90;
 
+    /// Returns the quota that an administrator has set, or `None` if the quota is automatic.
+    pub fn explicit_quota(&self) -> Option<core::num::NonZeroU64> {
+        if self.quota_automatic {
+            return None;
+        }
+        self.quota_bytes?.try_into().ok()
+    }
+
     /// Returns the size of the state in percent of the quota, rounded down. It exceeds 100 if the quota was lowered.
     pub fn quota_percent(&self) -> Option<u64> {
         self.quota_bytes.map(|quota| self.state_bytes.saturating_mul(100) / quota.max(1))
@@ -69,11 +77,11 @@ impl From<Usage> for v1::Usage {
             disk_low: usage.disk_low,
             memory_bytes: usage.memory_bytes,
             on_disk: usage.on_disk,
-            retention: usage.retention.map(|it| v1::RetentionStatus {
-                key_period: it.periods.seconds().0,
-                event_period: it.periods.seconds().1,
-                oldest_key: it.oldest_key_seconds,
-                oldest_event: it.oldest_event_seconds,
+            retention: usage.retention.map(|retention| v1::RetentionStatus {
+                key_period: retention.periods.seconds().0,
+                event_period: retention.periods.seconds().1,
+                oldest_key: retention.oldest_key_seconds,
+                oldest_event: retention.oldest_event_seconds,
             }),
         }
     }
@@ -91,10 +99,10 @@ impl From<v1::Usage> for Usage {
             disk_low: usage.disk_low,
             memory_bytes: usage.memory_bytes,
             on_disk: usage.on_disk,
-            retention: usage.retention.map(|it| RetentionStatus {
-                periods: RetentionPeriods::new(it.key_period, it.event_period),
-                oldest_key_seconds: it.oldest_key,
-                oldest_event_seconds: it.oldest_event,
+            retention: usage.retention.map(|retention| RetentionStatus {
+                periods: RetentionPeriods::new(retention.key_period, retention.event_period),
+                oldest_key_seconds: retention.oldest_key,
+                oldest_event_seconds: retention.oldest_event,
             }),
         }
     }

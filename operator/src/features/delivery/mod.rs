@@ -17,8 +17,8 @@ mod worker;
 use std::time::{Duration, Instant};
 
 use lockstep_api::reason::Reason;
+use lockstep_api::transition::{self, Transition};
 use lockstep_client::outbox::Destination;
-use lockstep_types::outbox::DESTINATIONS_MAX;
 use serde_json::json;
 
 use crate::cluster::admin::Admin;
@@ -29,7 +29,6 @@ use crate::features::tls;
 use crate::model::drift;
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
-use crate::model::proven::Transition;
 use crate::model::site::Place;
 use crate::model::validate::Service;
 
@@ -213,11 +212,7 @@ fn withheld(service: &Service) -> Option<Problem> {
             names.join(", ")
         ))),
         Transition::Overfull => {
-            let message = format!(
-                "the destinations of the active code and of the spec are more than {DESTINATIONS_MAX} together; first \
-                 remove some in a spec that names the active code"
-            );
-            Some(Problem { reason: Reason::DestinationsNotDeclared, message })
+            Some(Problem { reason: Reason::DestinationsNotDeclared, message: transition::overfull_message() })
         }
         Transition::Retaining(_) | Transition::Complete => None,
     }

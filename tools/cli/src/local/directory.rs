@@ -25,6 +25,8 @@ pub const SECRETS: &str = "secrets";
 pub const TLS: &str = "tls";
 /// The hash of the code that the resource names. Only a WebAssembly service has this file.
 pub const WANTED_CODE: &str = "wanted-code";
+/// The destinations of the last resource whose code was active, like `status.proven.destinations` on Kubernetes.
+pub const PROVEN_DESTINATIONS: &str = "proven-destinations.json";
 pub const WEB_SETTINGS: &str = "web.json";
 pub const TEST_ISSUER_KEY: &str = "test-issuer.key";
 
@@ -137,14 +139,8 @@ impl ServiceDir {
         written.map_err(|error| format!("failed to write to {}: {error}", self.path.join(LOCK).display()))
     }
 
-    /// Replaces a file atomically and durably.
     fn replace(&self, name: &str, text: &str) -> io::Result<()> {
-        let temporary = self.path.join(format!("{name}.tmp"));
-        let mut file = File::create(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, self.path.join(name))?;
-        File::open(&self.path)?.sync_all()
+        replace_file(&self.path, name, text)
     }
 
     pub fn path(&self) -> &Path {
@@ -187,6 +183,16 @@ fn regenerate_hint(file: &Path) -> String {
 }
 
 pub const ADMIN: &str = "admin";
+
+/// Replaces a file in `directory` atomically and durably.
+pub fn replace_file(directory: &Path, name: &str, text: &str) -> io::Result<()> {
+    let temporary = directory.join(format!("{name}.tmp"));
+    let mut file = File::create(&temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temporary, directory.join(name))?;
+    File::open(directory)?.sync_all()
+}
 
 /// Returns the directory of the admin certificate, if the service in `directory` last started with TLS.
 pub fn admin_directory(directory: &Path) -> Option<PathBuf> {

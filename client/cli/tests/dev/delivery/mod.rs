@@ -9,11 +9,12 @@ use std::net::TcpStream;
 use std::os::unix::fs::symlink;
 use std::sync::{Arc, Barrier};
 
+use lockstep_guests::{failing_migration, probe};
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::app::*;
-use crate::machine::fails;
+use crate::machine::{fails, hash};
 use crate::support::*;
 use mock::{Mock, response};
 
@@ -54,6 +55,41 @@ fn crash_service_keeps_keys_and_order_through_restarts() {
 #[ignore = "slow: tests/run byzantine-cli"]
 fn long_byzantine_service_keeps_keys_and_order_through_restarts() {
     keeps_keys_and_order_through_restarts(byzantine());
+}
+
+#[test]
+fn destinations_change_only_with_the_code_of_the_same_resource() {
+    let (old, new) = (Mock::echo(), Mock::echo());
+    let app = App::new(single(), &[destination("mail", &old.url), destination("pay", &old.url)]);
+    let mut dev = app.start();
+    let upgrade = |code: &[u8]| {
+        app.write("next.wasm", code);
+        let destinations = [destination("pay", &new.url), destination("audit", &new.url)];
+        app.set_state_machine(json!({"wasm": {"sha256": hash(code), "destinations": destinations}}));
+    };
+    let send_to_all = |names: &[&str], body: &str| {
+        for name in names {
+            app.call(&format!("send {name} - - {body}"));
+        }
+    };
+
+    upgrade(&failing_migration(3));
+    dev.wait_for("migration refused");
+    send_to_all(&["mail", "pay", "audit"], "a");
+    app.answers(3);
+    stop(dev);
+    let mut dev = app.start();
+    send_to_all(&["mail", "pay", "audit"], "b");
+    app.answers(6);
+    assert_eq!(old.bodies(), ["a", "a", "b", "b"]);
+    assert_eq!(new.bodies(), ["a", "b"]);
+
+    upgrade(&probe(2));
+    dev.wait_for("from next.wasm is active");
+    dev.wait_for(&format!("messages to pay go to {}", new.url));
+    let declared = app.json("outbox")["destinations"].clone();
+    let names: Vec<&Value> = declared.as_array().unwrap().iter().map(|entry| &entry["destination"]).collect();
+    assert_eq!(names, ["audit", "pay"]);
 }
 
 #[test]

@@ -5,7 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use lockstep_api::resource::ReplicatedService;
+use lockstep_api::resource::{Destination, ReplicatedService};
+use lockstep_types::CodeId;
 use lockstep_wasm::Module;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -34,6 +35,8 @@ pub struct CodeSource {
     module: Option<PathBuf>,
     /// The code that the resource named at the start.
     initial: Target,
+    /// The destinations that it named then.
+    initial_destinations: Vec<Destination>,
     /// The [`settings`] with which the replicas run.
     settings: Value,
     /// The module of `initial`, if it has already been read.
@@ -60,6 +63,7 @@ impl CodeSource {
             name,
             module,
             initial,
+            initial_destinations: service.spec.destinations().to_vec(),
             settings: settings(service),
             prepared: None,
             active: None,
@@ -89,11 +93,17 @@ impl CodeSource {
         Ok(())
     }
 
+    /// Puts the destinations in force that the initial code needs, and those of any other code that is still active.
+    pub async fn prepare_delivery(&self, deployer: &Deployer, delivery: &mut Delivery) -> Result<(), CliError> {
+        prepare_delivery(deployer, delivery, self.initial, &self.initial_destinations).await
+    }
+
     /// Activates the initial code. A failure is an error only if the service has no older code.
-    pub async fn start(&mut self, deployer: &Deployer) -> Result<(), CliError> {
+    pub async fn start(&mut self, deployer: &Deployer, delivery: &mut Delivery) -> Result<(), CliError> {
         match self.deploy(deployer, self.initial).await {
-            Err(error) if has_code(deployer).await => print_event!("{error}; the old code keeps serving"),
-            result => result?,
+            Ok(()) => delivery.complete_transition(&self.initial_destinations).await?,
+            Err(error) if active_code(deployer).await.is_some() => print_event!("{error}; the old code keeps serving"),
+            Err(error) => return Err(error),
         }
         Ok(())
     }
@@ -129,13 +139,14 @@ impl CodeSource {
         let Some(target) = target else {
             return Err(CliError::Usage(format!("{} has no spec.stateMachine.wasm", self.resource.display())));
         };
-        // The migration of the new code can send messages, so the destinations come first.
-        delivery.apply(service.spec.destinations()).await?;
+        let destinations = service.spec.destinations();
         self.record(target);
-        if self.active == Some(target) {
-            return Ok(());
+        if self.active != Some(target) {
+            // The migration of the new code can send messages, so the destinations come first.
+            prepare_delivery(deployer, delivery, target, destinations).await?;
+            self.deploy(deployer, target).await?;
         }
-        self.deploy(deployer, target).await
+        delivery.complete_transition(destinations).await
     }
 
     async fn deploy(&mut self, deployer: &Deployer, target: Target) -> Result<(), CliError> {
@@ -182,8 +193,25 @@ fn settings(service: &ReplicatedService) -> Value {
     spec
 }
 
-async fn has_code(deployer: &Deployer) -> bool {
-    let reports = deployer.admin.clone().without_retries().status_reports().await.unwrap_or_default();
-    let mut machines = reports.into_iter().filter_map(|report| report.machine);
-    machines.any(|machine| machine.deployment.active.is_some())
+/// Puts the destinations in force with which `target` can be activated.
+async fn prepare_delivery(
+    deployer: &Deployer,
+    delivery: &mut Delivery,
+    target: Target,
+    destinations: &[Destination],
+) -> Result<(), CliError> {
+    let runs_other_code = active_code(deployer).await.is_some_and(|active| active != target.id);
+    if runs_other_code {
+        delivery.begin_transition(destinations).await
+    } else {
+        delivery.complete_transition(destinations).await
+    }
+}
+
+/// Returns the active code according to the replica that has applied the most blocks.
+async fn active_code(deployer: &Deployer) -> Option<CodeId> {
+    let reports = deployer.admin.clone().without_retries().status_reports().await.ok()?;
+    let newest = reports.into_iter().max_by_key(|report| report.status.applied)?;
+    let active = newest.machine?.deployment.active?;
+    Some(active.id)
 }

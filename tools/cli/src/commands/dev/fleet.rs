@@ -473,3 +473,19 @@ async fn next_exit(replicas: &mut [Replica]) -> (usize, io::Result<ExitStatus>) 
     })
     .await
 }
+
+/// Repeats a change for up to `timeout`, even after a refusal. To a client that is final, since the leader refuses a new
+/// feature level while any member is missing. Here all members have just been started, and are about to connect.
+pub async fn while_members_connect<F>(timeout: Duration, attempt: impl Fn() -> F) -> Result<(), CliError>
+where
+    F: Future<Output = Result<(), CliError>>,
+{
+    const RETRY_PAUSE: Duration = Duration::from_millis(50);
+    let deadline = Instant::now() + timeout;
+    loop {
+        match attempt().await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(RETRY_PAUSE).await,
+            result => return result,
+        }
+    }
+}

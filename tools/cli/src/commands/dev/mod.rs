@@ -49,7 +49,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use lockstep_api::resource::{Destination, ReplicatedService};
+use lockstep_api::resource::ReplicatedService;
 use lockstep_client::ReplicaStatus;
 use lockstep_machine::MachineKind;
 use lockstep_types::{FaultModel, Genesis};
@@ -189,7 +189,7 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
     let bootstrapped = bootstrap(&service, &directory, saved, &mut fleet).await;
     let result = match (bootstrapped, machine) {
         (Ok(genesis), Some((code, web_port, mut log))) => {
-            let machine = (code, service.spec.destinations(), web_port);
+            let machine = (code, web_port);
             let result = tokio::select! {
                 ended = serve_code(&args, &genesis, quota, machine, console, &mut fleet, started) => ended,
                 never = log.follow() => match never {},
@@ -308,7 +308,7 @@ async fn serve_code(
     args: &DevArgs,
     genesis: &Genesis,
     quota: quota::Settings,
-    (mut code, destinations, web_port): (CodeSource, &[Destination], WebPort),
+    (mut code, web_port): (CodeSource, WebPort),
     (console, name): (Console, String),
     fleet: &mut Fleet,
     started: Instant,
@@ -316,13 +316,13 @@ async fn serve_code(
     // After a restart, a replica is ready only once it has loaded the active code.
     let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
     quota::apply(fleet, leader, quota).await?;
+    let deployer = Deployer { admin: fleet.service_admin()?.with_timeout(STARTUP_TIMEOUT) };
     // A migration can send, and so can the timers of a restored state. The destinations therefore come first.
     let secrets = args.secrets.clone().unwrap_or_else(|| fleet.directory.join(SECRETS));
-    let mut delivery = Delivery::new(fleet.outbox()?, secrets);
-    fleet.supervise_until(delivery.apply(destinations)).await??;
+    let mut delivery = Delivery::new(fleet.outbox()?, secrets, &fleet.directory);
+    fleet.supervise_until(code.prepare_delivery(&deployer, &mut delivery)).await??;
     restore::wait(args, genesis, fleet).await?;
-    let deployer = Deployer { admin: fleet.service_admin()?.with_timeout(STARTUP_TIMEOUT) };
-    fleet.supervise_until(code.start(&deployer)).await??;
+    fleet.supervise_until(code.start(&deployer, &mut delivery)).await??;
     let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
     let examples = own_commands(&["call REQUEST", "query REQUEST", "watch", "machine status", "token USER"]);
     let urls = [("web", web_port.url()), ("console", console.url())];

@@ -6,15 +6,13 @@ use std::time::Duration;
 use lockstep_api::resource::Spec;
 use lockstep_client::{AdminClient, RetentionPeriods, ServiceAdmin, SignedAdminError};
 use lockstep_types::FailureCode;
-use tokio::time::{Instant, sleep};
 
 use super::console::print_line;
-use super::fleet::{Fleet, StopReason};
+use super::fleet::{Fleet, StopReason, while_members_connect};
 use crate::CliError;
 
 /// The time for which a refusal is retried.
 const TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The values of both fields.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +45,7 @@ pub async fn apply(fleet: &mut Fleet, leader: usize, settings: Settings) -> Resu
     }
 
     let set_quota = || apply_quota(&leader, &admin, settings.quota);
-    if let Err(error) = fleet.supervise_until(while_members_connect(set_quota)).await? {
+    if let Err(error) = fleet.supervise_until(while_members_connect(TIMEOUT, set_quota)).await? {
         print_line!("spec.quota was not applied: {error}; try again with `lockstep quota set`");
     }
 
@@ -59,37 +57,21 @@ pub async fn apply(fleet: &mut Fleet, leader: usize, settings: Settings) -> Resu
         }
         Ok(())
     };
-    if let Err(error) = fleet.supervise_until(while_members_connect(set_retention)).await? {
+    if let Err(error) = fleet.supervise_until(while_members_connect(TIMEOUT, set_retention)).await? {
         print_line!("spec.retention was not applied: {error}");
     }
     Ok(())
 }
 
-/// Repeats a change even after a refusal. To a client that is final, since the leader refuses a new feature level while
-/// any member is missing. Here all members have just been started, and are about to connect.
-async fn while_members_connect<F>(attempt: impl Fn() -> F) -> Result<(), CliError>
-where
-    F: Future<Output = Result<(), CliError>>,
-{
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match attempt().await {
-            Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
-            result => return result,
-        }
-    }
-}
-
 async fn apply_quota(leader: &AdminClient, admin: &ServiceAdmin, bytes: Option<NonZeroU64>) -> Result<(), CliError> {
-    if bytes.is_some() {
-        return Ok(admin.set_quota(bytes).await?);
-    }
-    // A needless change would raise the feature level, which rules out a return to an older release.
     let usage = leader.status_report().await.map_err(CliError::failed)?.usage;
-    if usage.is_none_or(|usage| usage.quota_automatic) {
+    // A needless change would raise the feature level, which rules out a return to an older release.
+    if usage.and_then(|usage| usage.explicit_quota()) == bytes {
         return Ok(());
     }
-    admin.set_quota(None).await?;
-    print_line!("the quota is automatic again, because the resource has no spec.quota");
+    admin.set_quota(bytes).await?;
+    if bytes.is_none() {
+        print_line!("the quota is automatic again, because the resource has no spec.quota");
+    }
     Ok(())
 }
