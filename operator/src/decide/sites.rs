@@ -328,7 +328,7 @@ fn wants_turn(service: &Service, site: &Site, genesis: &Genesis, observed: &Obse
     asks_for_turn && !earlier_site_wants_turn
 }
 
-/// Returns the reason why this site must not restart a ready voter now, although all voters are ready.
+/// Returns the reason why this site must not restart a ready voter now, although the service can spare one.
 pub(super) fn before_restart(service: &Service, genesis: &Genesis, observed: &Observed) -> Option<Wait> {
     let site = service.site.as_ref()?;
     let others: Vec<_> = voting_sites(site, genesis, observed).collect();

@@ -276,6 +276,39 @@ fn site_counts_the_voters_of_the_others_toward_its_fault_tolerance() {
     assert_eq!(status.condition(FAULT_TOLERANT).expect("a condition").status, "True");
 }
 
+/// Returns the site a, whose pod is outdated and has had its time to start, while the `silent` replicas do not respond.
+fn aged_site_a(silent: &[Place]) -> (Service, Cluster) {
+    let (service, mut cluster) = site_a(|cluster| {
+        for place in silent {
+            match place {
+                Place::Local(ordinal) => cluster.details.reports.remove(ordinal),
+                Place::Remote(pod) => cluster.details.remote_reports.remove(pod),
+            };
+        }
+    });
+    cluster.pods.get_mut(&0).expect("a pod").revision = "old".into();
+    cluster.byzantine.as_mut().expect("facts").aged.insert(0);
+    (service, cluster)
+}
+
+#[test]
+fn site_replaces_its_straggler_while_the_voters_of_the_others_are_ready() {
+    // The replica stays connected to its peers, so it is never confirmed down.
+    let (service, cluster) = aged_site_a(&[Place::Local(0)]);
+    assert_eq!(cluster.straggler(&sealed(4)), Some(0));
+    assert_eq!(summary(&run_pods(&service, &cluster)), "delete 0");
+}
+
+#[test]
+fn site_has_no_straggler_while_a_voter_of_another_is_not_ready() {
+    for silent in [&[Place::Remote(B)][..], &[Place::Remote(B), Place::Local(0)]] {
+        let (service, cluster) = aged_site_a(silent);
+        assert_eq!(cluster.straggler(&sealed(4)), None, "{silent:?}");
+        let decision = run_pods(&service, &cluster);
+        assert!(matches!(decision, Decision::Wait(_)), "{silent:?}: {decision:?}");
+    }
+}
+
 #[test]
 fn site_never_asks_for_a_second_vote() {
     let mut model = model();

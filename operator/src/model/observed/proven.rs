@@ -46,15 +46,17 @@ impl Observed {
 
     /// Returns the pod of the only voter that is not ready, if it has had its time to start. A faulty voter may never
     /// become ready, so operations do not wait for this one as long as they keep a quorum without it.
+    ///
+    /// The voters of all sites count. Only a local one can be the straggler, because the age of a remote pod is
+    /// unknown.
     pub fn straggler(&self, genesis: &Genesis) -> Option<usize> {
         let facts = self.byzantine.as_ref()?;
         let voters = facts.members.as_ref()?.configuration.voters();
-        // A voter without a local claim has no ordinal. It counts as not ready, but cannot be the straggler.
-        let ordinals = voters.values().map(|id| self.claim_of(*id));
-        let is_ready = |ordinal: &Option<usize>| ordinal.is_some_and(|ordinal| self.is_ready(ordinal, genesis));
-        let unready: Vec<Option<usize>> = ordinals.filter(|ordinal| !is_ready(ordinal)).collect();
-        let [Some(ordinal)] = unready[..] else { return None };
+        let is_ready = |id: ReplicaId| self.place_of(id).is_some_and(|place| self.is_ready_at(place, genesis));
+        let unready: Vec<ReplicaId> = voters.values().copied().filter(|id| !is_ready(*id)).collect();
+        let [id] = unready[..] else { return None };
 
+        let ordinal = self.claim_of(id)?;
         let pod = self.pods.get(&ordinal)?;
         let had_time_to_start = facts.aged.contains(&ordinal);
         let is_being_replaced = pod.terminating && !pod.overdue;
