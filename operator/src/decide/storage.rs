@@ -18,6 +18,7 @@ pub fn reset(service: &Service, observed: &Observed) -> Option<Decision> {
     }
 
     let Some(set) = observed.stateful_set() else {
+        // A stopped service needs no exception: a vacant claim has no volume, even if an earlier resource left it.
         let claims = observed.claims.iter().filter(|(_, claim)| !claim.terminating);
         let claims: Vec<_> =
             claims.filter_map(|(ordinal, claim)| Some((*ordinal, claim.uid.clone(), claim.vacant.clone()?))).collect();

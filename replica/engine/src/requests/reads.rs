@@ -30,7 +30,8 @@ use crate::execution::ReadyRead;
 use crate::message::PeerMessage;
 use crate::output::{NEVER, OutputBuffer};
 
-/// The maximum number of reads in one task.
+/// The number of reads at which a task is full, and the most that it takes from one height at a time. The last height
+/// can thus bring a task to `2 * TASK_READS - 1` reads.
 const TASK_READS: usize = 2048;
 /// The maximum number of read batches that wait for consensus.
 const CONFIRMING_MAX: usize = 4096;
