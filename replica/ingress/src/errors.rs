@@ -1,4 +1,4 @@
-//! The gRPC forms of refusals and failures.
+//! The gRPC forms of refusals and failures, and the metric labels of refusals.
 
 use lockstep_types::{Failure, FailureCode};
 use lockstep_wire::Refusal;
@@ -58,23 +58,67 @@ pub fn failure_status(failure: &Failure) -> Status {
     status
 }
 
-/// Returns the metric label for a refusal reason.
+/// Returns the name of a refusal reason, which is also its metric label.
 pub fn reason_label(reason: Reason) -> &'static str {
     match reason {
         Reason::Unspecified => "unspecified",
-        Reason::NoLeader => "no_leader",
-        Reason::LeaderLost => "leader_lost",
-        Reason::Overloaded => "overloaded",
-        Reason::Deadline => "deadline",
-        Reason::WrongService => "wrong_service",
-        Reason::NotStarted => "not_started",
-        Reason::Stopping => "stopping",
-        Reason::Fenced => "fenced",
+        reason => RefusalLabel::from(reason).name(),
     }
 }
 
-/// The reason under which `lockstep_refusals` counts denials.
-pub const DENIED: &str = "permission_denied";
+/// Defines [`RefusalLabel`] from one table, so that [`RefusalLabel::ALL`] cannot miss a variant.
+macro_rules! refusal_labels {
+    ($($variant:ident = $name:literal,)*) => {
+        /// A reason under which `lockstep_refusals` counts a refused request or frame.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum RefusalLabel {
+            $(#[doc = concat!("`", $name, "`")] $variant,)*
+        }
+
+        impl RefusalLabel {
+            /// All labels.
+            pub const ALL: &[RefusalLabel] = &[$(RefusalLabel::$variant),*];
+
+            /// Returns the value of the label `reason`.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(RefusalLabel::$variant => $name,)*
+                }
+            }
+        }
+    };
+}
+
+refusal_labels! {
+    Deadline = "deadline",
+    Fenced = "fenced",
+    InvalidFrame = "invalid_frame",
+    LeaderLost = "leader_lost",
+    NoLeader = "no_leader",
+    NotStarted = "not_started",
+    Overloaded = "overloaded",
+    PermissionDenied = "permission_denied",
+    Stopping = "stopping",
+    Unauthorized = "unauthorized",
+    Unavailable = "unavailable",
+    WrongService = "wrong_service",
+}
+
+impl From<Reason> for RefusalLabel {
+    fn from(reason: Reason) -> Self {
+        match reason {
+            Reason::Unspecified => RefusalLabel::Unavailable,
+            Reason::NoLeader => RefusalLabel::NoLeader,
+            Reason::LeaderLost => RefusalLabel::LeaderLost,
+            Reason::Overloaded => RefusalLabel::Overloaded,
+            Reason::Deadline => RefusalLabel::Deadline,
+            Reason::WrongService => RefusalLabel::WrongService,
+            Reason::NotStarted => RefusalLabel::NotStarted,
+            Reason::Stopping => RefusalLabel::Stopping,
+            Reason::Fenced => RefusalLabel::Fenced,
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {

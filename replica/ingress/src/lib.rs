@@ -429,7 +429,7 @@ impl Ingress {
 
     /// Builds and counts a refusal for a request that never reached the engine, and therefore no log.
     fn refuse(&self, reason: Reason, message: String) -> Refusal {
-        self.replica.count_refusal(errors::reason_label(reason));
+        self.replica.count_refusal(reason.into());
         Refusal { reason, message, never_proposed: true, leader: self.replica.leader() }
     }
 }

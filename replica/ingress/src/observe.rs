@@ -13,17 +13,17 @@ use lockstep_etcd::Head;
 use lockstep_replica_net::budget::Budget;
 use lockstep_replica_net::client_limits::ClientLimits;
 use lockstep_types::{ReplicaId, Slot};
-use lockstep_wire::v1::refusal::Reason;
 use lockstep_wire::{ConnectionsStatus, Refusal, StatusReport, v1};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tonic::Status;
 
+use crate::Ingress;
 use crate::access::Access;
+use crate::errors::RefusalLabel;
 use crate::replica::{Overview, Stage, Summary};
 use crate::restoring::{is_restoring, restore_status};
-use crate::{Ingress, errors};
 
 /// The replica is not ready if the core loop has not run for this long. A healthy loop runs at least ten times per
 /// second.
@@ -190,12 +190,12 @@ impl Ingress {
 
     /// Counts a call or a connection for which the client port had no memory.
     pub fn count_overload(&self) {
-        self.replica.count_refusal(errors::reason_label(Reason::Overloaded));
+        self.replica.count_refusal(RefusalLabel::Overloaded);
     }
 
     /// Counts a caller that was denied.
     pub fn count_denial(&self) {
-        self.replica.count_refusal(errors::DENIED);
+        self.replica.count_refusal(RefusalLabel::PermissionDenied);
     }
 
     fn load(&self) -> ClientLoad {

@@ -22,6 +22,7 @@ use tonic::codegen::http::HeaderValue;
 
 use crate::admin::Operations;
 use crate::backend::service_header;
+use crate::errors::RefusalLabel;
 use crate::live::Changes;
 use crate::observe::{ClientLoad, Scrape};
 use crate::queue::CoreStopped;
@@ -86,7 +87,7 @@ pub trait Replica: Operations {
     async fn report_of(&self, member: Slot) -> Result<StatusReport, Status>;
 
     /// Counts a refused request under this label.
-    fn count_refusal(&self, reason: &'static str);
+    fn count_refusal(&self, label: RefusalLabel);
 
     /// Counts a refused frame.
     fn count_hint(&self, hint: Hint);

@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tonic::Code;
 use tonic_health::pb::health_check_response::ServingStatus;
 
-use crate::admin::{health, metrics};
+use crate::admin::{health, metric};
 use crate::service::{Replica, Service, TIMEOUT, TOKEN, eventually, genesis, offer, with_token};
 use crate::signing::{self, SigningClient, admin_key};
 
@@ -106,7 +106,7 @@ async fn bad_frames_do_not_affect_their_batch() {
     })
     .await;
     assert_eq!(hints[1..4], [Some(Hint::Invalid), Some(Hint::Invalid), Some(Hint::Unauthorized)]);
-    assert!(metrics(replica).await.contains("lockstep_refusals_total{reason=\"invalid_frame\"}"));
+    assert!(metric(replica, r#"lockstep_refusals_total{reason="invalid_frame"}"#).await >= 2.0);
 
     let mut blocks = ByzantineClient::new(replica.channel());
     let refused = blocks.get_blocks(GetBlocksRequest { after: 0 }).await.expect_err("no token");

@@ -56,7 +56,7 @@ impl FrameCallers {
     /// Registers a frame and returns its event. Returns `None` if the frame has been refused.
     pub fn admit(&mut self, now: Moment, token: Token, submitted: ClientFrame) -> Option<Event> {
         let ClientFrame { frame, deadline, reply } = submitted;
-        self.metrics.observe_arrivals(frame.requests().len() as u64, 0);
+        self.metrics.observe_frame(frame.requests().len() as u64);
 
         let bytes = FRAME_OVERHEAD + frame.as_bytes().len() + REQUEST_OVERHEAD * frame.requests().len();
         let key = frame.signer();
@@ -174,23 +174,43 @@ mod tests {
     use super::*;
     use lockstep_replica_net::budget::{Account, Budget};
 
+    fn sink() -> (Arc<FrameSink>, mpsc::UnboundedReceiver<FrameAnswer>) {
+        let (answers, answered) = mpsc::unbounded_channel();
+        let account = Account::new(&Budget::new(|_| 0));
+        (Arc::new(FrameSink { answers, account, accepts_quorum: true }), answered)
+    }
+
+    /// Submits a frame with one request of 3,000 bytes, and returns whether it was admitted.
+    fn admit(callers: &mut FrameCallers, sink: &Arc<FrameSink>, id: u64, key: u8) -> bool {
+        let service = ServiceId::from_bytes([1; 16]);
+        let now = Moment::default();
+        let frame = Frame::sign(service, &SecretKey::from_seed([key; 32]), [0; 16], 0, &[vec![0; 3000].into()]);
+        let frame = Box::new(verify(service, &Ed25519::default(), frame.unwrap()).unwrap());
+        let share = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        let reply = FrameReplyTo { sink: Arc::clone(sink), id, slots: 2, _share: share };
+        callers.admit(now, Token(id), ClientFrame { frame, deadline: now, reply }).is_some()
+    }
+
     #[test]
     fn one_key_cannot_fill_the_pending_budget() {
-        let (service, now, budget) = (ServiceId::from_bytes([1; 16]), Moment::default(), Budget::new(|_| 0));
         let mut callers = FrameCallers::new(10_000, Arc::new(Metrics::new()));
-        let (answers, mut answered) = mpsc::unbounded_channel();
-        let sink = Arc::new(FrameSink { answers, account: Account::new(&budget), accepts_quorum: true });
-        let admit = |callers: &mut FrameCallers, id: u64, key: u8| {
-            let frame = Frame::sign(service, &SecretKey::from_seed([key; 32]), [0; 16], 0, &[vec![0; 3000].into()]);
-            let frame = Box::new(verify(service, &Ed25519::default(), frame.unwrap()).unwrap());
-            let share = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-            let reply = FrameReplyTo { sink: Arc::clone(&sink), id, slots: 2, _share: share };
-            callers.admit(now, Token(id), ClientFrame { frame, deadline: now, reply }).is_some()
-        };
-        let admitted = [(0, 1), (1, 1), (2, 2), (3, 3)].map(|(id, key)| admit(&mut callers, id, key));
+        let (sink, mut answered) = sink();
+        let admitted = [(0, 1), (1, 1), (2, 2), (3, 3)].map(|(id, key)| admit(&mut callers, &sink, id, key));
         assert_eq!(admitted, [true, false, true, false]);
         assert_eq!(answered.try_recv().unwrap().result, Err(Hint::Overloaded));
-        callers.answer(now, vec![(Token(0), Err(FrameRefusal::Deadline))], None);
-        assert!(admit(&mut callers, 4, 1));
+        callers.answer(Moment::default(), vec![(Token(0), Err(FrameRefusal::Deadline))], None);
+        assert!(admit(&mut callers, &sink, 4, 1));
+    }
+
+    #[test]
+    fn answered_frames_are_counted_and_leave_no_command_pending() {
+        let metrics = Arc::new(Metrics::new());
+        let mut callers = FrameCallers::new(10_000, Arc::clone(&metrics));
+        let (sink, _answered) = sink();
+        assert!(admit(&mut callers, &sink, 0, 1));
+        assert!(!admit(&mut callers, &sink, 1, 1));
+        callers.answer(Moment::default(), vec![(Token(0), Ok(Vec::new()))], None);
+        assert!(metrics.page().contains("lockstep_requests_total{kind=\"command\"} 2"));
+        assert_eq!(metrics.commands_pending(), 0);
     }
 }

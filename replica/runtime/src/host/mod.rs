@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use lockstep_engine::SessionState;
 use lockstep_proof::History;
+use lockstep_replica_ingress::errors::RefusalLabel;
 use lockstep_replica_ingress::observe::{ClientLoad, ClientMetrics, SAMPLE_TIMEOUT, Scrape};
 use lockstep_replica_ingress::queue::{ClientQueue, CoreStopped};
 use lockstep_replica_ingress::replica::{self, Inspection, Overview, Replica, Summary};
@@ -174,8 +175,8 @@ impl Replica for Host {
         fetch_report(&self.process, self.require_running()?, member).await
     }
 
-    fn count_refusal(&self, reason: &'static str) {
-        self.process.metrics.observe_refusal(reason);
+    fn count_refusal(&self, label: RefusalLabel) {
+        self.process.metrics.observe_refusal(label);
     }
 
     fn count_hint(&self, hint: Hint) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use lockstep_bft::Fault;
 use lockstep_engine::Status;
 use lockstep_proof::Receipt;
+use lockstep_replica_ingress::errors::RefusalLabel;
 use lockstep_telemetry::{metrics, signed};
 use lockstep_types::{Outcome, Slot};
 use lockstep_wire::v1::submit_response::Hint;
@@ -13,7 +14,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::Metrics;
+use super::{COMMAND, KindLabel, Metrics};
 
 metrics! {
     pub(crate) struct ByzantineMetrics {
@@ -52,6 +53,12 @@ impl ByzantineMetrics {
 }
 
 impl Metrics {
+    /// Counts the requests of a frame as commands. They stay out of `commands_pending`, which only a service with
+    /// etcd's API exports, and such a service is never Byzantine.
+    pub fn observe_frame(&self, requests: u64) {
+        self.requests.get_or_create(&KindLabel { kind: COMMAND }).inc_by(requests);
+    }
+
     /// Records the latency and the failures of an answered frame.
     pub fn observe_receipts(&self, receipts: &[Receipt], took: Duration) {
         self.commit_seconds.observe(took.as_secs_f64());
@@ -66,12 +73,12 @@ impl Metrics {
     /// Counts a refused frame.
     pub fn observe_hint(&self, hint: Hint) {
         self.observe_refusal(match hint {
-            Hint::Invalid => "invalid_frame",
-            Hint::Unauthorized => "unauthorized",
-            Hint::Overloaded => "overloaded",
-            Hint::Unavailable | Hint::Unspecified => "unavailable",
-            Hint::Deadline => "deadline",
-            Hint::WrongService => "wrong_service",
+            Hint::Invalid => RefusalLabel::InvalidFrame,
+            Hint::Unauthorized => RefusalLabel::Unauthorized,
+            Hint::Overloaded => RefusalLabel::Overloaded,
+            Hint::Unavailable | Hint::Unspecified => RefusalLabel::Unavailable,
+            Hint::Deadline => RefusalLabel::Deadline,
+            Hint::WrongService => RefusalLabel::WrongService,
         });
     }
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use lockstep_consensus::{Reject, RoleName};
 use lockstep_engine::{Answer, Operation, Refusal, StateDoubt, Status};
-use lockstep_replica_ingress::errors::DENIED;
+use lockstep_replica_ingress::errors::RefusalLabel;
 use lockstep_replica_net::transport::TlsMetrics;
 use lockstep_telemetry::{metrics, seconds, signed, unexported};
 use lockstep_types::{Height, Outcome, ReplicaId, ServiceId, Slot, View};
@@ -251,9 +251,6 @@ struct FromLabel {
 const PREFIX: &str = "lockstep";
 const COMMAND: &str = "command";
 const READ: &str = "read";
-/// The refusal reasons that are exported from the start.
-const REFUSAL_REASONS: [&str; 8] =
-    ["overloaded", "no_leader", "fenced", "deadline", "not_started", "stopping", "wrong_service", DENIED];
 
 /// The kind of a client request. Commands go through the log; reads do not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -283,8 +280,8 @@ impl Metrics {
         metrics.registry = registry;
         metrics.usage.observe_warnings(&[]);
         // Creating a series exports it at zero.
-        for reason in REFUSAL_REASONS {
-            drop(metrics.refusals.get_or_create(&ReasonLabel { reason }));
+        for label in RefusalLabel::ALL {
+            drop(metrics.refusals.get_or_create(&ReasonLabel { reason: label.name() }));
         }
         for &reason in Reject::REASONS {
             drop(metrics.peer_rejected.get_or_create(&ReasonLabel { reason }));
@@ -400,8 +397,8 @@ impl Metrics {
     }
 
     /// Counts a refused request.
-    pub fn observe_refusal(&self, reason: &'static str) {
-        self.refusals.get_or_create(&ReasonLabel { reason }).inc();
+    pub fn observe_refusal(&self, label: RefusalLabel) {
+        self.refusals.get_or_create(&ReasonLabel { reason: label.name() }).inc();
     }
 
     /// Counts a peer message that consensus rejected.
@@ -409,7 +406,7 @@ impl Metrics {
         self.peer_rejected.get_or_create(&ReasonLabel { reason: reject.reason() }).inc();
     }
 
-    /// Counts requests that reached the engine.
+    /// Counts requests that reached the engine. Each command is pending until [`Metrics::observe_answer`].
     pub fn observe_arrivals(&self, commands: u64, reads: u64) {
         self.commands_pending.inc_by(signed(commands));
         for (kind, count) in [(COMMAND, commands), (READ, reads)] {
@@ -432,21 +429,26 @@ impl Metrics {
         }
         match (answer, kind) {
             (Answer::Refused(refusal), _) => {
-                let reason = match refusal {
-                    Refusal::Overloaded => "overloaded",
-                    Refusal::NoLeader { .. } => "no_leader",
-                    Refusal::LeaderLost => "leader_lost",
-                    Refusal::Fenced => "fenced",
-                    Refusal::Rebuilding => "not_started",
-                    Refusal::Deadline { .. } => "deadline",
+                let label = match refusal {
+                    Refusal::Overloaded => RefusalLabel::Overloaded,
+                    Refusal::NoLeader { .. } => RefusalLabel::NoLeader,
+                    Refusal::LeaderLost => RefusalLabel::LeaderLost,
+                    Refusal::Fenced => RefusalLabel::Fenced,
+                    Refusal::Rebuilding => RefusalLabel::NotStarted,
+                    Refusal::Deadline { .. } => RefusalLabel::Deadline,
                 };
-                self.observe_refusal(reason);
+                self.observe_refusal(label);
             }
             (Answer::Outcome(_) | Answer::Read(_), RequestKind::Command) => {
                 self.commit_seconds.observe(took.as_secs_f64())
             }
             (Answer::Outcome(_) | Answer::Read(_), RequestKind::Read) => self.read_seconds.observe(took.as_secs_f64()),
         }
+    }
+
+    #[cfg(test)]
+    pub fn commands_pending(&self) -> i64 {
+        self.commands_pending.get()
     }
 
     /// Encodes all metrics in the OpenMetrics text format.
@@ -509,6 +511,15 @@ mod tests {
             "lockstep_volume_available_bytes 1048576",
         ] {
             assert!(page.contains(line), "{line:?} is missing in\n{page}");
+        }
+    }
+
+    #[test]
+    fn refusal_series_exist_before_their_first_use() {
+        let page = Metrics::new().page();
+        for reason in ["leader_lost", "invalid_frame", "unauthorized", "unavailable"] {
+            let line = format!("lockstep_refusals_total{{reason=\"{reason}\"}} 0");
+            assert!(page.contains(&line), "{line} is missing");
         }
     }
 
