@@ -17,6 +17,8 @@ use crate::commands::load::{LoadOptions, Report, Stats, write};
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for all replicas to become ready before a kill.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause after a poll that shows no leader.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The minimum number of writes between two kills.
 const WRITES_BETWEEN_KILLS: u64 = 2000;
 /// The same for a Byzantine service, whose writes take longer.
@@ -70,19 +72,15 @@ async fn kill_leaders(fleet: &mut Fleet, stats: &Stats, kills: u32) -> Result<()
     for kill in 1..=kills {
         wait_for_writes(fleet, stats, writes).await?;
         // The other replicas must be ready so that a quorum survives the kill.
-        let statuses = fleet.all_ready(READY_TIMEOUT, "the next kill").await?;
-        let Some(leader) = statuses.iter().position(|status| status.role == Role::Leader) else {
-            // Leadership changed between two status responses.
-            continue;
-        };
-        let before: &ReplicaStatus = &statuses[leader];
+        let poll = async || fleet.all_ready(READY_TIMEOUT, "the next kill").await;
+        let (leader, before) = find_leader(poll, READY_TIMEOUT).await?;
         let started = Instant::now();
         fleet.kill(leader)?;
         // A single replica has no successor but itself.
         if fleet.len() == 1 {
             fleet.restart(leader)?;
         }
-        let next = fleet.next_leader(before, PROGRESS_TIMEOUT).await?;
+        let next = fleet.next_leader(&before, PROGRESS_TIMEOUT).await?;
         let election_time = started.elapsed();
         wait_for_writes(fleet, stats, 1).await?;
         // Restart the old leader only now, to show that the others made progress without it.
@@ -97,6 +95,28 @@ async fn kill_leaders(fleet: &mut Fleet, stats: &Stats, kills: u32) -> Result<()
         );
     }
     wait_for_writes(fleet, stats, writes).await
+}
+
+/// Polls the replicas' statuses until one of them leads, and returns its index and its status.
+///
+/// The replicas respond at different times, so during a change of leader one poll can show no leader, or two.
+async fn find_leader(
+    mut poll: impl AsyncFnMut() -> Result<Vec<ReplicaStatus>, StopReason>,
+    limit: Duration,
+) -> Result<(usize, ReplicaStatus), StopReason> {
+    let started = Instant::now();
+    loop {
+        let statuses = poll().await?;
+        let leaders = statuses.into_iter().enumerate().filter(|(_, status)| status.role == Role::Leader);
+        if let Some(newest) = leaders.max_by_key(|(_, status)| status.view) {
+            return Ok(newest);
+        }
+        if started.elapsed() >= limit {
+            let message = format!("timed out after {limit:?} waiting for a leader to kill; check the replicas' logs");
+            return Err(CliError::Failed(message).into());
+        }
+        sleep(LEADER_POLL_INTERVAL).await;
+    }
 }
 
 /// Waits until `count` more writes are acknowledged.
@@ -172,5 +192,41 @@ fn conclude(report: &Report, kills: u32) -> Result<(), CliError> {
         let cause =
             if report.mismatches.is_empty() { "no write was executed" } else { "a write was lost or duplicated" };
         Err(CliError::failed(cause))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_types::{ReplicaId, View};
+
+    use super::*;
+
+    fn status(role: Role, round: u64) -> ReplicaStatus {
+        let unborn = ReplicaStatus::unborn(ReplicaId::from_bytes([1; 16]), 1);
+        ReplicaStatus { role, view: View { round, ..View::ZERO }, ..unborn }
+    }
+
+    #[tokio::test]
+    async fn change_of_leader_postpones_the_kill() {
+        let during_change = vec![status(Role::Follower, 2), status(Role::Follower, 1)];
+        let after_change = vec![status(Role::Follower, 2), status(Role::Leader, 2)];
+        let mut polls = [during_change, after_change].into_iter();
+        let poll = async || Ok(polls.next().expect("the second poll shows a leader"));
+        let (leader, _) = find_leader(poll, READY_TIMEOUT).await.expect("a leader");
+        assert_eq!(leader, 1);
+    }
+
+    #[tokio::test]
+    async fn deposed_leader_is_not_the_one_to_kill() {
+        let poll = async || Ok(vec![status(Role::Leader, 1), status(Role::Leader, 2)]);
+        let (leader, _) = find_leader(poll, READY_TIMEOUT).await.expect("a leader");
+        assert_eq!(leader, 1);
+    }
+
+    #[tokio::test]
+    async fn demo_fails_without_a_leader_to_kill() {
+        let poll = async || Ok(vec![status(Role::Follower, 1)]);
+        let found = find_leader(poll, Duration::ZERO).await;
+        assert!(matches!(found, Err(StopReason::Failed(_))), "{found:?}");
     }
 }
