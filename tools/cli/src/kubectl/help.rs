@@ -7,11 +7,8 @@ use clap::builder::Resettable;
 use clap::{Arg, Command};
 use regex::Regex;
 
-use crate::program::help::grouped;
+use crate::program::help::{LOCAL_COMMANDS, grouped};
 
-/// The commands that only make sense without a cluster.
-const LOCAL: [&str; 10] =
-    ["bootstrap", "certificate", "completion", "deliver", "dev", "gateway", "replica", "sites", "token", "web-config"];
 /// The options that the plugin sets itself, each with the error for a user who passes it.
 const MANAGED_OPTIONS: [(&str, &str); 4] = [
     ("endpoints", "kubectl lockstep finds the pods itself; select the service with --service"),
@@ -28,7 +25,7 @@ pub fn adapt(command: Command) -> Command {
 }
 
 fn adapt_one(command: Command) -> Command {
-    if LOCAL.contains(&command.get_name()) {
+    if LOCAL_COMMANDS.contains(&command.get_name()) {
         return command.hide(true);
     }
     let command = match command.get_after_help().map(ToString::to_string) {

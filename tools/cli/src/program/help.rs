@@ -4,6 +4,11 @@ use std::fmt::Write as _;
 
 use clap::Command;
 
+/// The commands that only make sense without a cluster. The plugin hides them, and its advice leaves them to
+/// `lockstep`.
+pub const LOCAL_COMMANDS: [&str; 10] =
+    ["bootstrap", "certificate", "completion", "deliver", "dev", "gateway", "replica", "sites", "token", "web-config"];
+
 /// The commands of `lockstep` and of the plugin, by task.
 pub const GROUPS: [(&str, &[&str]); 10] = [
     ("Develop", &["dev", "machine", "token"]),

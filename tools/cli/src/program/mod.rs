@@ -10,6 +10,7 @@ use std::process::ExitCode;
 
 use crate::connect::credentials;
 use crate::program::dispatch::execute;
+use crate::program::help::LOCAL_COMMANDS;
 use crate::{CliError, Command};
 
 /// Runs a command and prints any error to standard error, prefixed with `program`.
@@ -53,10 +54,17 @@ pub fn block_on(program: &str, work: impl Future<Output = Result<(), CliError>>)
 }
 
 /// Rewrites the commands that a message advises for `program`, because a user of the plugin may not have `lockstep`.
+/// The plugin refuses the [local commands](LOCAL_COMMANDS), so those stay as they are.
 fn advise_through(program: &str, message: &str) -> String {
-    let advised = message.replace("`lockstep ", &format!("`{program} "));
-    // The plugin has no `dev` command.
-    advised.replace(&format!("`{program} dev"), "`lockstep dev")
+    let mut parts = message.split("`lockstep ");
+    let mut advised = parts.next().unwrap_or_default().to_owned();
+    // Each further part starts with the name of a command.
+    for part in parts {
+        let command = part.split([' ', '`']).next().unwrap_or_default();
+        let advised_program = if LOCAL_COMMANDS.contains(&command) { "lockstep" } else { program };
+        advised += &format!("`{advised_program} {part}");
+    }
+    advised
 }
 
 #[cfg(test)]
@@ -71,5 +79,17 @@ mod tests {
             advise_through("kubectl lockstep", message),
             message.replace("`lockstep why", "`kubectl lockstep why")
         );
+    }
+
+    #[test]
+    fn plugin_leaves_advice_for_local_commands_unchanged() {
+        for message in [
+            "send the call to a `lockstep gateway`",
+            "run `lockstep bootstrap`",
+            "renew it with `lockstep certificate issue`, or restart `lockstep dev`",
+            "run `lockstep web-config web.json`",
+        ] {
+            assert_eq!(advise_through("kubectl lockstep", message), message);
+        }
     }
 }
