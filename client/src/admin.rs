@@ -416,7 +416,7 @@ impl AdminClient {
             None => {
                 let mut message = status.message().to_owned();
                 if endpoint::requires_tls(status) {
-                    message.push_str(endpoint::MADE_IN_PLAINTEXT);
+                    message.insert_str(0, endpoint::MADE_IN_PLAINTEXT);
                 }
                 AdminError::Refused { address, code: status.code(), message }
             }

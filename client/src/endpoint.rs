@@ -92,9 +92,9 @@ pub(crate) fn requires_tls(status: &Status) -> bool {
     status.code() == Code::Unauthenticated && status.metadata().contains_key(NEVER_PROPOSED)
 }
 
-/// Ends the message of a call for which [`requires_tls`] held. The released `AdminError::Refused` cannot keep the
+/// Starts the message of a call for which [`requires_tls`] held. The released `AdminError::Refused` cannot keep the
 /// metadata, and the replica's own words may change.
-pub(crate) const MADE_IN_PLAINTEXT: &str = " (the call was made in plaintext)";
+pub(crate) const MADE_IN_PLAINTEXT: &str = "the call was made in plaintext, but ";
 
 /// Returns the HTTP status of a response that was not gRPC, such as a proxy's error page. The transport derives a gRPC
 /// code from it, and keeps the number only in its message.

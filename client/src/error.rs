@@ -155,7 +155,7 @@ impl AdminError {
     pub fn is_tls_failure(&self) -> bool {
         match self {
             AdminError::Unreachable { reason, .. } => Denied::is_message(reason),
-            AdminError::Refused { message, .. } => message.ends_with(endpoint::MADE_IN_PLAINTEXT),
+            AdminError::Refused { message, .. } => message.starts_with(endpoint::MADE_IN_PLAINTEXT),
             AdminError::Other { .. } => false,
         }
     }

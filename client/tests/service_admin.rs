@@ -44,7 +44,7 @@ async fn each_call(admin: &ServiceAdmin, before_each: impl Fn()) -> [Option<Admi
 async fn temporary_refusal_is_repeated() {
     let (_, replicas) = start(1);
     let admin = admin(&replicas, LONG_TIMEOUT);
-    for code in [Code::Unavailable, Code::ResourceExhausted, Code::DeadlineExceeded, Code::Aborted] {
+    for code in [Code::Unavailable, Code::ResourceExhausted, Code::DeadlineExceeded] {
         assert_eq!(each_call(&admin, || refuse(&replicas[0], code, 2)).await, [None; 2], "{code}");
         assert_eq!(refusals_left(&replicas[0]), 0);
     }
@@ -59,6 +59,7 @@ async fn final_refusal_goes_to_no_other_replica() {
         (Code::PermissionDenied, AdminErrorKind::Denied),
         (Code::InvalidArgument, AdminErrorKind::Refused),
         (Code::FailedPrecondition, AdminErrorKind::Refused),
+        (Code::Aborted, AdminErrorKind::Refused),
     ] {
         assert_eq!(each_call(&admin, || refuse(&replicas[0], code, 1)).await, [Some(kind); 2], "{code}");
     }

@@ -60,14 +60,13 @@ pub(super) fn kind_of(error: &AdminError) -> AdminErrorKind {
         AdminError::Refused { code, .. } => *code,
     };
     match code {
-        Code::Aborted
-        | Code::Cancelled
-        | Code::DeadlineExceeded
-        | Code::ResourceExhausted
-        | Code::Unavailable
-        | Code::Unknown => AdminErrorKind::Unavailable,
+        Code::Cancelled | Code::DeadlineExceeded | Code::ResourceExhausted | Code::Unavailable | Code::Unknown => {
+            AdminErrorKind::Unavailable
+        }
         Code::Unauthenticated | Code::PermissionDenied => AdminErrorKind::Denied,
         Code::InvalidArgument | Code::FailedPrecondition => AdminErrorKind::Refused,
+        // Another administrator's upload or activation came first, and a repetition would silently undo it.
+        Code::Aborted => AdminErrorKind::Refused,
         Code::Unimplemented => AdminErrorKind::Unsupported,
         _ => AdminErrorKind::Other,
     }
@@ -79,6 +78,7 @@ pub(super) fn kind_of_signed(error: &SignedAdminError) -> AdminErrorKind {
         SignedAdminError::Refused { .. } => AdminErrorKind::Refused,
         SignedAdminError::Failed(failure) => match failure.code {
             FailureCode::NotAuthorized | FailureCode::PermissionDenied => AdminErrorKind::Denied,
+            FailureCode::Busy => AdminErrorKind::Unavailable,
             _ => AdminErrorKind::Refused,
         },
         SignedAdminError::Client(error) => match error {

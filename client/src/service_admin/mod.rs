@@ -28,7 +28,7 @@ use crate::{
 ///
 /// While the service is [unavailable](AdminErrorKind::Unavailable), the client repeats a call until the timeout of its
 /// options. An upload, an activation, an import and a membership change can take longer than that, so an attempt at one
-/// of them that has started runs to its end. Cloning is cheap.
+/// of them that has started runs to its end. So does any signed attempt. Cloning is cheap.
 #[derive(Clone)]
 pub struct ServiceAdmin {
     replicas: Replicas,
@@ -216,7 +216,7 @@ impl ServiceAdmin {
                 Err(ServiceAdminError::Signed(SignedAdminError::Unconfirmed { .. })) if self.retries => {
                     may_be_migrating = true;
                 }
-                Err(ServiceAdminError::Signed(SignedAdminError::Client(_))) if may_be_migrating => {}
+                Err(error) if may_be_migrating && error.kind() == AdminErrorKind::Unavailable => {}
                 result => return result,
             }
             // Each signed attempt adds blocks to the chain, and a council's activation can wait for minutes.
@@ -258,13 +258,21 @@ impl ServiceAdmin {
         F: Future<Output = Result<T, SignedAdminError>>,
     {
         let limits = self.long_call();
+        let mut unconfirmed = None;
         loop {
             let error = match call().await {
                 Ok(result) => return Ok(result),
                 Err(error) => error,
             };
-            if kind_of_signed(&error) != AdminErrorKind::Unavailable || !limits.pause().await {
+            if kind_of_signed(&error) != AdminErrorKind::Unavailable {
                 return Err(ServiceAdminError::Signed(error));
+            }
+            // An attempt that was never sent must not hide an earlier one that may have taken effect.
+            if matches!(error, SignedAdminError::Unconfirmed { .. }) {
+                unconfirmed = Some(error.clone());
+            }
+            if !limits.pause().await {
+                return Err(ServiceAdminError::Signed(unconfirmed.unwrap_or(error)));
             }
         }
     }
