@@ -30,13 +30,8 @@ pub enum Transition {
 /// Returns the destinations that serve both the active code, which has the `earlier` ones, and the code of a spec with
 /// the `wanted` ones.
 pub fn between(earlier: &[Destination], wanted: &[Destination]) -> (Vec<Destination>, Transition) {
-    // The order is that of the earlier list, so that a mere removal does not restart the worker. The type is part of
-    // the declaration, for which the new code waits.
-    let mut both: Vec<Destination> = Vec::new();
-    for old in earlier {
-        let retyped = wanted.iter().find(|new| new.name == old.name && new.is_lockstep() != old.is_lockstep());
-        both.push(retyped.unwrap_or(old).clone());
-    }
+    // The order is that of the earlier list, so that a mere removal does not restart the worker.
+    let mut both = earlier.to_vec();
     let added = wanted.iter().filter(|new| earlier.iter().all(|old| old.name != new.name));
     both.extend(added.cloned());
     if both.len() > DESTINATIONS_MAX {
@@ -52,4 +47,27 @@ pub fn overfull_message() -> String {
         "the destinations of the active code and of the spec are more than {DESTINATIONS_MAX} together; first remove \
          some in a spec that names the active code"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn list(entries: &[(&str, &str)]) -> Vec<Destination> {
+        let destination = |(name, url): &(&str, &str)| serde_json::from_value(json!({"name": name, "url": url}));
+        entries.iter().map(|entry| destination(entry).unwrap()).collect()
+    }
+
+    #[test]
+    fn only_a_new_destination_takes_effect_at_once() {
+        let earlier = list(&[("mail", "https://a"), ("pay", "https://b")]);
+        // The second URL also changes the destination's type.
+        for changed in ["https://c", "https://c/v1/call"] {
+            let wanted = list(&[("pay", changed), ("audit", "https://d")]);
+            let in_force = list(&[("mail", "https://a"), ("pay", "https://b"), ("audit", "https://d")]);
+            assert_eq!(between(&earlier, &wanted), (in_force, Transition::Retaining(vec!["pay".to_owned()])));
+        }
+    }
 }

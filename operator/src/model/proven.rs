@@ -60,11 +60,12 @@ pub fn destinations(spec: &Spec, status: &Status, image: &str) -> (Vec<Destinati
     let code = spec.state_machine.wasm.as_ref();
     let runs_other_code = code.zip(status.code.as_ref()).is_some_and(|(wanted, active)| wanted.sha256 != active.sha256);
     let has_other_image = pod_settings(status).is_some_and(|proven| proven.image != image);
-    let earlier: Option<Vec<Destination>> = read(status, |proven| &proven.destinations);
-    match earlier {
-        Some(earlier) if runs_other_code || has_other_image => transition::between(&earlier, wanted),
-        _ => (wanted.to_vec(), Transition::Complete),
+    if !runs_other_code && !has_other_image {
+        return (wanted.to_vec(), Transition::Complete);
     }
+    // Without a record, the active code has no destinations. Those of the spec are still unproven.
+    let earlier: Vec<Destination> = read(status, |proven| &proven.destinations).unwrap_or_default();
+    transition::between(&earlier, wanted)
 }
 
 /// Returns the next value of `status.proven`. `has_run` is true if a replica is ready with the template of the spec.
@@ -78,4 +79,22 @@ pub fn record(service: &Service, has_run: bool) -> Option<ProvenStatus> {
         proven.destinations = (!service.destinations.is_empty()).then(|| json!(service.destinations).to_string());
     }
     if proven == ProvenStatus::default() { None } else { Some(proven) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_destination_is_unproven_until_its_code_is_active() {
+        let destinations_in_force = |active: &str| {
+            let wasm = json!({"sha256": "new", "destinations": [{"name": "pay", "url": "https://a"}]});
+            let spec = json!({"replicas": 1, "stateMachine": {"wasm": wasm}, "storage": {"size": "1Gi"}});
+            let status = json!({"code": {"sha256": active, "version": 1}});
+            destinations(&serde_json::from_value(spec).unwrap(), &serde_json::from_value(status).unwrap(), "image")
+        };
+        let (in_force, transition) = destinations_in_force("old");
+        assert_eq!((in_force.len(), transition), (1, Transition::Retaining(vec![])));
+        assert_eq!(destinations_in_force("new").1, Transition::Complete);
+    }
 }

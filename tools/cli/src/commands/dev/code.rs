@@ -41,7 +41,7 @@ pub struct CodeSource {
     settings: Value,
     /// The module of `initial`, if it has already been read.
     prepared: Option<(PathBuf, Module)>,
-    /// The code that this process activated last.
+    /// The code that this process has activated, unless it has tried other code since.
     active: Option<Target>,
     /// The state of the files at the last attempt.
     attempted: Stamps,
@@ -102,7 +102,9 @@ impl CodeSource {
     pub async fn start(&mut self, deployer: &Deployer, delivery: &mut Delivery) -> Result<(), CliError> {
         match self.deploy(deployer, self.initial).await {
             Ok(()) => delivery.complete_transition(&self.initial_destinations).await?,
-            Err(error) if active_code(deployer).await.is_some() => print_event!("{error}; the old code keeps serving"),
+            Err(error) if matches!(active_code(deployer).await, Ok(Some(_))) => {
+                print_event!("{error}; the old code keeps serving");
+            }
             Err(error) => return Err(error),
         }
         Ok(())
@@ -146,12 +148,18 @@ impl CodeSource {
             prepare_delivery(deployer, delivery, target, destinations).await?;
             self.deploy(deployer, target).await?;
         }
-        delivery.complete_transition(destinations).await
+        // The resource's code is active, so this failure must not be reported as one of the upgrade.
+        if let Err(error) = delivery.complete_transition(destinations).await {
+            print_event!("{error}");
+        }
+        Ok(())
     }
 
     async fn deploy(&mut self, deployer: &Deployer, target: Target) -> Result<(), CliError> {
         let notice = |message: String| print_event!("{message}");
         let prepared = self.prepared.take();
+        // An activation that times out may still take effect.
+        self.active = None;
         // The service may already have the code. Then no module is needed.
         let origin = if deployer.activate(target, notice).await? {
             String::new()
@@ -200,7 +208,7 @@ async fn prepare_delivery(
     target: Target,
     destinations: &[Destination],
 ) -> Result<(), CliError> {
-    let runs_other_code = active_code(deployer).await.is_some_and(|active| active != target.id);
+    let runs_other_code = active_code(deployer).await?.is_some_and(|active| active != target.id);
     if runs_other_code {
         delivery.begin_transition(destinations).await
     } else {
@@ -209,9 +217,9 @@ async fn prepare_delivery(
 }
 
 /// Returns the active code according to the replica that has applied the most blocks.
-async fn active_code(deployer: &Deployer) -> Option<CodeId> {
-    let reports = deployer.admin.clone().without_retries().status_reports().await.ok()?;
-    let newest = reports.into_iter().max_by_key(|report| report.status.applied)?;
-    let active = newest.machine?.deployment.active?;
-    Some(active.id)
+async fn active_code(deployer: &Deployer) -> Result<Option<CodeId>, CliError> {
+    let reports = deployer.admin.status_reports().await?;
+    let newest = reports.into_iter().max_by_key(|report| report.status.applied);
+    let active = newest.and_then(|report| report.machine?.deployment.active);
+    Ok(active.map(|code| code.id))
 }
