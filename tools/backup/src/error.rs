@@ -75,6 +75,9 @@ pub enum BackupError {
     /// The service or the store cannot be used like this. A retry does not help.
     #[error("{0}")]
     Refused(String),
+    /// The certificate does not permit a call to the service.
+    #[error("{0}")]
+    NotPermitted(String),
     /// The state could not be rebuilt in this process.
     #[error("{0}")]
     Execution(String),

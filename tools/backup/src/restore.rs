@@ -6,7 +6,9 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use lockstep_client::{AdminErrorKind, ClientOptions, Credentials, ServiceAdmin, ServiceAdminError, Usage};
+use lockstep_client::{
+    AdminError, AdminErrorKind, ClientOptions, Code, Credentials, ServiceAdmin, ServiceAdminError, Usage,
+};
 use lockstep_machine::{Executor, Export, Stats};
 use lockstep_types::import::STEPS_PER_CALL_MAX;
 use lockstep_types::{CodeLimits, Digest, FeatureLevel, ImportRefusal, ImportReply, ImportStep, ServiceId};
@@ -154,6 +156,9 @@ pub enum RestoreError {
         /// The capacity of that replica.
         capacity_bytes: u64,
     },
+    /// The certificate does not permit an import.
+    #[error("failed to restore: {0}")]
+    NotPermitted(String),
     /// A call failed, and repeating it would not help.
     #[error("failed to restore: {0}")]
     Call(String),
@@ -170,6 +175,9 @@ pub enum RestoreError {
 impl RestoreError {
     /// Converts the error of a call that was repeated for up to `timeout`.
     fn of_call(error: &ServiceAdminError, timeout: Duration) -> Self {
+        if let ServiceAdminError::Replica(AdminError::Refused { code: Code::PermissionDenied, .. }) = error {
+            return RestoreError::NotPermitted(error.to_string());
+        }
         match error.kind() {
             AdminErrorKind::Unavailable => RestoreError::Stalled { waited: timeout, reason: error.to_string() },
             AdminErrorKind::Unsupported => {

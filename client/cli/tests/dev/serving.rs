@@ -314,6 +314,27 @@ fn non_client_port_is_recognized() {
 }
 
 #[test]
+fn transfer_waits_for_a_leader() {
+    let dir = TempDir::new().unwrap();
+    let base = ports();
+    let mut dev = Dev::start(&dir, base);
+    dev.wait_for("ready after");
+    let frozen = &dev.children()[1..];
+    frozen.iter().for_each(|pid| kill_process(*pid, Signal::STOP).unwrap());
+    let transfer = |timeout: &str| {
+        let endpoint = format!("127.0.0.1:{base}");
+        let arguments = ["transfer", "--timeout", timeout, "--endpoints", &endpoint];
+        crate::program().args(arguments).current_dir(dir.path()).output().unwrap()
+    };
+    until("the command has waited in vain for its whole timeout", || {
+        let started = std::time::Instant::now();
+        let has_no_leader = String::from_utf8_lossy(&transfer("4s").stderr).contains("there is no leader");
+        (has_no_leader && started.elapsed().as_secs() >= 4).then_some(())
+    });
+    frozen.iter().for_each(|pid| kill_process(*pid, Signal::CONT).unwrap());
+}
+
+#[test]
 fn status_without_quorum_fails() {
     let dir = TempDir::new().unwrap();
     let base = ports();

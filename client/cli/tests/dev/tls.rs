@@ -60,9 +60,19 @@ fn dev_requires_tls_and_commands_find_the_admin_certificate() {
         ("snapshot", "has the role write, and this call needs the role admin"),
         ("transfer", "needs the role admin"),
         ("quota set 1Gi", "needs the role admin"),
+        ("backup create --store store", "needs the role admin"),
     ] {
         fails(elsewhere, base, &format!("{line} --timeout 1m --tls {tls}/clients/app"), 4, cause);
     }
+    succeeds(elsewhere, base, &format!("backup create --store store --timeout 1m --tls {tls}/admin"));
+    let (other_dir, other_base) = (TempDir::new().unwrap(), ports());
+    let mut empty = Dev::run(&mut command_of(&resource, &other_dir, other_base, &["--await-restore"]));
+    empty.wait_for("waiting to be restored");
+    let writer = other_dir.path().join(".lockstep/kv/tls/clients/app").display().to_string();
+    fails(elsewhere, other_base, &format!("backup restore --store store --timeout 1m --tls {writer}"), 4, "role admin");
+    // The test would outlast its own limit if the command waited for this timeout.
+    fails(elsewhere, other_base, "backup restore --store store --timeout 1h --admin-token any", 1, "check --tls");
+    drop(empty);
     // A command that waited for its timeout would print another message.
     fails(elsewhere, base, "put a/1 c --timeout 1m", 1, "client certificate of its service); nothing was sent");
     fails(elsewhere, base, "status", 1, "client certificate of its service; check --tls");

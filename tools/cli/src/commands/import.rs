@@ -132,6 +132,7 @@ async fn copy(args: &EtcdArgs) -> Result<Printed, CliError> {
             let advice = format!("{STOP_WRITERS}, and try again, or pass --allow-incomplete");
             incomplete(json!({"revision": read, "sourceRevision": newest}), &error.to_string(), &advice)
         }
+        ImportError::Restore(error) => error.into(),
         ImportError::File(_) => {
             CliError::Failed(one_line(format!("{}: {error}", args.from_file.clone().unwrap_or_default().display())))
         }

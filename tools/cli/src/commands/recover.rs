@@ -156,7 +156,7 @@ async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
         bar.set_length(parts);
         bar.set_position(done);
     };
-    let restored = restore(&state, &target, args.numbering.get(), show).await.map_err(CliError::failed)?;
+    let restored = restore(&state, &target, args.numbering.get(), show).await?;
 
     let service = restored.service.to_string();
     let mut text = format!("recovered service {source} at height {height} ({time}) as service {service}");

@@ -4,8 +4,8 @@ use clap::Args;
 use serde_json::json;
 
 use crate::CliError;
+use crate::connect::leader::await_leader;
 use crate::connect::options::{ServiceOptions, TokenOptions};
-use crate::connect::survey;
 use crate::output::OutputOptions;
 use crate::view::names::{self, Named};
 use crate::view::{self, agreement};
@@ -31,7 +31,7 @@ pub struct TransferArgs {
 /// Fails if the token is missing, there is no leader, the target is not a voter, or the transfer fails.
 pub async fn run(args: TransferArgs) -> Result<(), CliError> {
     let token = args.token.token()?;
-    let rows = survey::survey_service(&args.service).await?;
+    let rows = await_leader(&args.service).await?;
     let (row, status) = view::require_leader(&rows)?;
     let voters = names::voters(status, &rows);
     let target = args.replica.as_deref().map(|name| names::find("voter", name, &voters)).transpose()?;

@@ -3,6 +3,7 @@
 pub mod credentials;
 pub mod genesis;
 pub mod kind;
+pub mod leader;
 pub mod options;
 pub mod receipts;
 pub mod survey;

@@ -18,7 +18,7 @@ mod write;
 
 use std::sync::Mutex;
 
-use lockstep_backup::{Backup, BackupError, Progress, Range, format_time};
+use lockstep_backup::{Backup, BackupError, Progress, Range, RestoreError, format_time};
 use lockstep_types::ServiceId;
 use serde_json::{Value, json};
 
@@ -66,7 +66,21 @@ impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
         // The message may quote a store or a faulty replica.
         let message = one_line(error.to_string());
-        if matches!(error, BackupError::Settings(_)) { CliError::Usage(message) } else { CliError::Failed(message) }
+        match error {
+            BackupError::Settings(_) => CliError::Usage(message),
+            BackupError::NotPermitted(_) => CliError::Denied(message),
+            _ => CliError::Failed(message),
+        }
+    }
+}
+
+impl From<RestoreError> for CliError {
+    fn from(error: RestoreError) -> Self {
+        let message = one_line(error.to_string());
+        match error {
+            RestoreError::NotPermitted(_) => CliError::Denied(message),
+            _ => CliError::Failed(message),
+        }
     }
 }
 

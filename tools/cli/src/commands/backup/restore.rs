@@ -82,9 +82,7 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
         eprintln!("lockstep: warning: {error}; pass --to-height {height} if you have to repeat this restore");
     }
     let report = |done, total| progress.report("importing parts", done, total);
-    lockstep_backup::restore(&state, &target, args.numbering.get(), report)
-        .await
-        .map_err(|error| CliError::Failed(one_line(error.to_string())))?;
+    lockstep_backup::restore(&state, &target, args.numbering.get(), report).await?;
     // The store may be read-only. Without the record, a later restore warns of the new service and does not follow it.
     let _ = store.record_successor(source, new).await;
 
@@ -132,8 +130,12 @@ async fn find_target(options: &ServiceOptions) -> Result<(Vec<Row>, Genesis), Cl
         Ok((rows, genesis))
     };
     loop {
-        match source::find(options).await.and_then(if_ready) {
-            Err(CliError::Failed(_)) if began.elapsed() < options.timeout => sleep(RETRY_PAUSE).await,
+        let surveyed = source::survey(options).await;
+        // No wait cures a certificate that every replica refuses.
+        let is_refused = surveyed.as_ref().is_ok_and(|rows| rows.iter().all(|row| row.is_tls_failure));
+        let found = surveyed.and_then(|rows| source::select(options, rows));
+        match found.and_then(if_ready) {
+            Err(CliError::Failed(_)) if !is_refused && began.elapsed() < options.timeout => sleep(RETRY_PAUSE).await,
             result => return result,
         }
     }

@@ -68,7 +68,15 @@ impl Service for Source {
 
 /// Surveys the replicas, and returns those of the service with its genesis.
 pub async fn find(options: &ServiceOptions) -> Result<(Vec<Row>, Genesis), CliError> {
-    let mut rows = survey::survey(options, options.timeout.min(STATUS_TIMEOUT)).await?;
+    select(options, survey(options).await?)
+}
+
+pub async fn survey(options: &ServiceOptions) -> Result<Vec<Row>, CliError> {
+    survey::survey_patiently(options, survey::status_timeout(options)).await
+}
+
+/// Returns the rows of the service, and its genesis.
+pub fn select(options: &ServiceOptions, mut rows: Vec<Row>) -> Result<(Vec<Row>, Genesis), CliError> {
     view::check_reachable(&rows, &options.endpoints())?;
     view::check_any_service_id(&rows, options.service_id)?;
 
@@ -94,6 +102,7 @@ pub async fn find(options: &ServiceOptions) -> Result<(Vec<Row>, Genesis), CliEr
 fn convert(error: CliError) -> BackupError {
     match error {
         CliError::Usage(message) => BackupError::Settings(message),
+        CliError::Denied(message) => BackupError::NotPermitted(message),
         error => BackupError::Unavailable(error.to_string()),
     }
 }

@@ -11,8 +11,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{AddArgs, ChangeArgs};
 use crate::CliError;
+use crate::connect::leader::await_leader;
 use crate::connect::options::ServiceOptions;
-use crate::connect::survey::{self, STATUS_TIMEOUT};
+use crate::connect::survey;
 use crate::output::{Output, progress};
 use crate::view;
 use crate::view::names::{self, Named};
@@ -31,7 +32,7 @@ pub(super) async fn add(service: &ServiceOptions, output: Output, args: AddArgs)
     let deadline = Instant::now() + args.wait;
     let newcomer = service.admin(&args.address, Some(&token)).map_err(|error| CliError::Usage(error.to_string()))?;
     // A short timeout keeps a hung process from using up the time that its replacement needs.
-    let newcomer = newcomer.with_timeout(service.timeout.min(STATUS_TIMEOUT) / 3);
+    let newcomer = newcomer.with_timeout(survey::probe_timeout(service));
     loop {
         let Candidate { found, genesis, epoch } = candidate(service, &newcomer).await?;
         let add = Change::AddStandby { replica: found.replica };
@@ -84,7 +85,7 @@ async fn candidate(service: &ServiceOptions, newcomer: &AdminClient) -> Result<C
     loop {
         let refused = match newcomer.status().await {
             Ok(found) => {
-                let rows = survey::survey_service(service).await?;
+                let rows = await_leader(service).await?;
                 let (_, leader) = view::require_leader(&rows)?;
                 let Some(genesis) = leader.genesis.clone() else {
                     return Err(CliError::failed("the leader did not report a genesis; try again"));
@@ -116,7 +117,7 @@ async fn candidate(service: &ServiceOptions, newcomer: &AdminClient) -> Result<C
 pub(super) async fn promote(service: &ServiceOptions, output: Output, args: ChangeArgs) -> Result<(), CliError> {
     let token = args.token.token()?;
     let deadline = Instant::now() + service.timeout;
-    let rows = survey::survey_service(service).await?;
+    let rows = await_leader(service).await?;
     let (_, status) = view::require_leader(&rows)?;
     let members = names::members(status, &rows);
     let named = names::find("member", &args.replica, &members)?;
@@ -129,7 +130,7 @@ pub(super) async fn promote(service: &ServiceOptions, output: Output, args: Chan
 pub(super) async fn remove(service: &ServiceOptions, output: Output, args: ChangeArgs) -> Result<(), CliError> {
     let token = args.token.token()?;
     let deadline = Instant::now() + service.timeout;
-    let rows = survey::survey_service(service).await?;
+    let rows = await_leader(service).await?;
     let (row, status) = view::require_leader(&rows)?;
     let mut known = names::members(status, &rows);
     // Include removed members, so that repeating the command succeeds.
@@ -255,7 +256,7 @@ fn is_caught_up(member: &MemberStatus, head: Height) -> bool {
 
 /// Returns the leader's head and its status entry for a member, or zero and `None` if there is no leader.
 async fn member_progress(service: &ServiceOptions, slot: Slot) -> Result<(Height, Option<MemberStatus>), CliError> {
-    let rows = survey::survey(service, service.timeout.min(STATUS_TIMEOUT) / 3).await?;
+    let rows = survey::survey(service, survey::probe_timeout(service)).await?;
     let Some((_, status)) = view::leader(&rows) else { return Ok((Height::ZERO, None)) };
     Ok((status.head, status.members.iter().find(|member| member.slot == slot).cloned()))
 }
