@@ -83,10 +83,10 @@ pub(crate) struct ExitReasons {
 }
 
 impl Process {
-    /// Creates a process whose engine is not running. `bound` is the address of its client port.
+    /// Creates a process whose engine is not running.
     pub fn new(
         args: Args,
-        bound: SocketAddr,
+        client_port: SocketAddr,
         (disk, key, startup_identity): (Arc<FileDisk>, OwnKey, Identity),
         metrics: Arc<Metrics>,
         tls: Option<Arc<Tls>>,
@@ -98,7 +98,7 @@ impl Process {
         let process = Process {
             clock: Clock::start(),
             metrics,
-            client_port: bound,
+            client_port,
             disk,
             disk_probe: DiskProbe::default(),
             transport: Transport::new(key.get().map(Arc::as_ref), tls.clone()),

@@ -146,10 +146,41 @@ impl Control {
 
     /// Returns whether only a user's machine accepts it. A built-in machine sends no messages, but it can receive some.
     pub fn needs_code(&self) -> bool {
-        !matches!(
-            self,
-            Control::ForgetSender(_) | Control::SetRetention(_) | Control::SetCouncil(_) | Control::Pass(..)
-        )
+        match self {
+            Control::Answer(_)
+            | Control::Declare(_)
+            | Control::Pause(_)
+            | Control::Cancel(..)
+            | Control::Discard(..)
+            | Control::CancelBackfill(_)
+            | Control::AssignSender(..)
+            | Control::SetSalt(_)
+            | Control::Repair(..)
+            | Control::Report(_)
+            | Control::TrustGateway(..) => true,
+            Control::ForgetSender(_) | Control::SetRetention(_) | Control::SetCouncil(_) | Control::Pass(..) => false,
+        }
+    }
+
+    /// Returns whether it reads or changes what an import replaces, so that it must wait for the end of a restore.
+    pub fn uses_machine(&self) -> bool {
+        match self {
+            Control::Answer(_)
+            | Control::Pause(_)
+            | Control::Cancel(..)
+            | Control::Discard(..)
+            | Control::ForgetSender(_)
+            | Control::CancelBackfill(_)
+            | Control::AssignSender(..)
+            | Control::Repair(..)
+            | Control::Report(_) => true,
+            Control::Declare(_)
+            | Control::SetSalt(_)
+            | Control::TrustGateway(..)
+            | Control::SetRetention(_)
+            | Control::SetCouncil(_)
+            | Control::Pass(..) => false,
+        }
     }
 
     /// Returns the canonical encoding.

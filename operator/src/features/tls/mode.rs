@@ -65,7 +65,8 @@ pub fn levels(service: &Service, seen: &Seen, template: Option<&TlsMode>) -> Opt
 }
 
 /// Returns the lowest level of one port among the pods. The modes come from the pods' specs, so no replica can lie
-/// about them. A pod that does not respond cannot raise the level, and lowers it only through its spec.
+/// about them. A pod that does not respond cannot raise the level, and lowers it only through its spec. Returns `None`
+/// while nothing shows a level.
 fn lowest(
     service: &Service,
     seen: &Seen,
@@ -85,11 +86,11 @@ fn lowest(
 
     // A pod that has not shown TLS is capped at the last level. Without one, another pod must have shown TLS.
     let any_speaks_tls = seen.pods.values().any(|pod| speaks_tls(service, pod));
-    let cap = before.or(any_speaks_tls.then_some(TlsLevel::Required));
-    let mut levels = Vec::new();
-    for pod in seen.pods.values() {
-        let own = level_of(pod.mode.as_ref()?);
-        levels.push(if speaks_tls(service, pod) { own } else { cap?.min(own) });
-    }
-    levels.into_iter().min()
+    let cap = before.or(any_speaks_tls.then_some(TlsLevel::Required))?;
+    let level_of_pod = |pod: &PodTls| {
+        // A pod without a mode is plaintext, and has returned above.
+        let own = pod.mode.as_ref().map_or(TlsLevel::Plaintext, level_of);
+        if speaks_tls(service, pod) { own } else { cap.min(own) }
+    };
+    seen.pods.values().map(level_of_pod).min()
 }

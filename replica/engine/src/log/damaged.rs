@@ -401,7 +401,8 @@ impl<D: Disk> DamagedLog<D> {
         Linked { candidate, goal }
     }
 
-    /// Returns the chain that ends with `head` and starts at the lowest permitted base, if there is one.
+    /// Returns the chain that ends with `head` and starts at the lowest permitted base, if there is one. The `bases`
+    /// are sorted, lowest first. `may_be_base` is asked last, because it may read a whole snapshot.
     fn chain_to(
         &self,
         head: BlockRef,

@@ -76,15 +76,7 @@ impl<'a> Work<'a> {
         match self {
             Work::SetQuota(_) | Work::SetCapacity(_) => false,
             Work::Read(read, _) => read.uses_machine(),
-            Work::Control(control) => !matches!(
-                **control,
-                Control::Declare(_)
-                    | Control::SetSalt(_)
-                    | Control::TrustGateway(..)
-                    | Control::SetRetention(_)
-                    | Control::SetCouncil(_)
-                    | Control::Pass(..)
-            ),
+            Work::Control(control) => control.uses_machine(),
             _ => true,
         }
     }
@@ -397,7 +389,8 @@ impl Run<'_> {
         self.call_in(Phase::Serving, allowed_size, call)
     }
 
-    /// Is [`Run::call`] for a migration or a repair too.
+    /// Does the work of [`Run::call`]. The `phase` says whether the call serves a request, repairs the state, or is a
+    /// migration, which starts by [declaring](Phase::Declaring) its indexes.
     #[inline]
     pub(super) fn call_in(
         &mut self,

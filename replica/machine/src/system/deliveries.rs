@@ -409,6 +409,8 @@ impl System {
                 delivery.uncertain_since.get_or_insert(overtaken_began);
                 delivery.others_until = delivery.others_until.max(overtaken_until);
             }
+            // `key_form` is a digest of the place and format of the idempotency key in the request. Once an attempt may
+            // have acted, the record keeps its form, because the destination recognises a repeat only in that form.
             if delivery.uncertain_since.is_none() {
                 delivery.key_form = key_form;
             }

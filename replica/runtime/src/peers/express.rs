@@ -98,7 +98,7 @@ pub(super) async fn receive(receiver: &Receiver, responses: &mut Streaming<v1::P
         }
 
         let has_messages = batch.iter().any(Result::is_ok);
-        let taken = receiver.take(batch).await;
+        let taken = receiver.deliver_frames(batch).await;
         // The peer's disconnect may have overtaken the messages, which would undo it.
         if has_messages
             && peers.arrivals(peer.slot).is_none()

@@ -153,7 +153,7 @@ impl Receiver {
         let mut unclaimed_lane =
             if self.peer.has_express_lane { Some(Express::new(self.peer.report.boot, answers)) } else { None };
         loop {
-            if let Err(status) = self.take(batch).await {
+            if let Err(status) = self.deliver_frames(batch).await {
                 tracing::debug!(peer = %self.peer.slot, %status, "incoming peer stream ended");
                 return status;
             }
@@ -170,7 +170,7 @@ impl Receiver {
     }
 
     /// Passes frames to the core thread, up to the first error. Consecutive small frames are merged into one batch.
-    pub async fn take(&self, frames: Vec<Received>) -> Result<(), Status> {
+    pub async fn deliver_frames(&self, frames: Vec<Received>) -> Result<(), Status> {
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
         for frame in frames {

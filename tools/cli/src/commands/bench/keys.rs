@@ -32,7 +32,7 @@ pub(super) struct Keys {
 pub(super) struct BatchError {
     pub(super) error: CliError,
     /// The number of keys that were sent, if the service rejected a transaction and so still responds.
-    pub(super) rejected_within: Option<u32>,
+    pub(super) keys_to_clean_up: Option<u32>,
 }
 
 impl Keys {
@@ -111,10 +111,10 @@ async fn apply_in_batches(
                 // A write that is still in flight must not overtake the cleanup.
                 while running.join_next().await.is_some() {}
                 let sent = batch_starts.next().unwrap_or(count);
-                return Err(BatchError { error: error.into(), rejected_within: Some(sent) });
+                return Err(BatchError { error: error.into(), keys_to_clean_up: Some(sent) });
             }
-            Some(Ok(Err(error))) => return Err(BatchError { error: error.into(), rejected_within: None }),
-            Some(Err(error)) => return Err(BatchError { error: CliError::failed(error), rejected_within: None }),
+            Some(Ok(Err(error))) => return Err(BatchError { error: error.into(), keys_to_clean_up: None }),
+            Some(Err(error)) => return Err(BatchError { error: CliError::failed(error), keys_to_clean_up: None }),
         }
     }
 }

@@ -154,10 +154,10 @@ async fn prepare(clients: &[Client], args: &BenchArgs, keys: &Keys) -> Result<()
         return Ok(());
     }
     let written = keys.write(&clients[0], &args.workload, args.progress).await;
-    let Err(BatchError { error, rejected_within }) = written else {
+    let Err(BatchError { error, keys_to_clean_up }) = written else {
         return Ok(());
     };
-    match rejected_within {
+    match keys_to_clean_up {
         // The keys may have filled the quota, which blocks the service's other writers too.
         Some(count) if !args.keep => keys.delete(&clients[0], count, args.progress).await,
         // If the service does not respond, a cleanup would only time out too.

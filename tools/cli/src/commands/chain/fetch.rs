@@ -42,6 +42,7 @@ impl Source {
             audit: Audit::new(genesis),
         };
         source.audit.known = known_epochs(service, genesis).history().clone();
+        // The replicas that respond may lag behind an epoch that an earlier command has verified.
         let epoch = epoch.max(source.audit.known.newest().epoch());
         for row in rows.iter().filter(|row| row.status().is_some_and(|status| status.genesis.is_some())) {
             let replica = service.admin(&row.address, token).map_err(CliError::failed)?;
@@ -51,12 +52,16 @@ impl Source {
         // Each replica continues where the one before it has stopped, until the changes reach the wanted epoch.
         let mut errors = Vec::new();
         for replica in &source.replicas {
-            if let Err(cause) = fetch_changes(replica, &mut source.audit).await {
-                errors.push(format!("{} ({})", replica.address(), one_line(cause)));
-            }
-            if source.audit.history().newest().epoch() >= epoch {
+            let fetched = fetch_changes(replica, &mut source.audit).await;
+            let proven = source.audit.history().newest().epoch();
+            if proven >= epoch {
                 return Ok(source);
             }
+            let cause = match fetched {
+                Ok(()) => format!("its changes end at epoch {proven}, before epoch {epoch}"),
+                Err(cause) => one_line(cause),
+            };
+            errors.push(format!("{} ({cause})", replica.address()));
         }
         Err(CliError::Failed(format!("no replica proved the membership changes; tried {}", errors.join(", "))))
     }

@@ -101,7 +101,7 @@ fn check_service(
             Finding::new(Severity::Down, Reason::QuorumLost, service, message, &next)
                 .with_command(context.command("status")),
         );
-    } else if view::leader(rows).is_none() && !agreement::has_leader(rows) {
+    } else if view::leader(rows).is_none() && !agreement::has_byzantine_leader(rows) {
         found.push(
             no_leader(reachable, configuration, reachable_voters, context).with_command(context.command("status")),
         );

@@ -156,7 +156,7 @@ pub fn genesis(rows: &[Row]) -> Option<&Genesis> {
 }
 
 /// Returns `true` if f+1 voters follow one leader, which may itself be unreachable from here.
-pub fn has_leader(rows: &[Row]) -> bool {
+pub fn has_byzantine_leader(rows: &[Row]) -> bool {
     is_byzantine(rows) && rows.iter().filter_map(Row::status).any(|status| status.leader.is_some())
 }
 
