@@ -1,7 +1,9 @@
 //! Tests of commands that end early, because of a signal, a hung replica or a closed pipe.
 
-use std::io::{BufRead, BufReader};
+use std::io::{self, BufRead, BufReader};
+use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
+use std::thread;
 
 use rustix::process::{Signal, kill_process};
 use tempfile::TempDir;
@@ -38,6 +40,39 @@ fn long_case_demo_with_hung_replica_reports_it_and_fails() {
     assert_eq!(demo.exit_code(), Some(1));
     let waits = demo.output.iter().filter(|line| line.starts_with("waiting for")).count();
     assert_eq!(waits, 1, "{:?}", demo.output);
+}
+
+/// Returns an address that leaves its first connection unanswered, and forwards the later ones to `port`.
+fn slow_at_first(port: u16) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    thread::spawn(move || {
+        let _unanswered = listener.accept().unwrap();
+        for client in listener.incoming().flatten() {
+            let replica = TcpStream::connect(("127.0.0.1", port)).unwrap();
+            let upstream = (client.try_clone().unwrap(), replica.try_clone().unwrap());
+            for (mut from, mut to) in [upstream, (replica, client)] {
+                thread::spawn(move || io::copy(&mut from, &mut to));
+            }
+        }
+    });
+    address
+}
+
+#[test]
+fn commands_wait_for_a_slow_service_until_their_timeout() {
+    let dir = TempDir::new().unwrap();
+    let base = ports();
+    let mut dev = Dev::start(&dir, base);
+    dev.wait_for("ready after");
+    for command in [&["members", "list"][..], &["status"]] {
+        let output = lockstep(&[command, &["--endpoints", &slow_at_first(base)]].concat());
+        assert!(output.status.success(), "{command:?}: {output:?}");
+    }
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = silent.local_addr().unwrap().to_string();
+    let hurried = lockstep(&["members", "list", "--timeout", "300ms", "--endpoints", &endpoint]);
+    assert_eq!(hurried.status.code(), Some(1));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::CliError;
 use crate::connect::options::{ServiceOptions, TokenOptions};
-use crate::connect::survey::{self, STATUS_TIMEOUT};
+use crate::connect::survey;
 use crate::files::new_file::NewFile;
 use crate::files::{keys, trust};
 use crate::output::OutputOptions;
@@ -89,7 +89,7 @@ async fn replicas(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
 async fn query_all(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
     let (addresses, mut rows) = survey::resolve(service).await?;
     for address in addresses {
-        let (row, _) = survey::query(service.routes.clone(), address, service.timeout.min(STATUS_TIMEOUT)).await;
+        let (row, _) = survey::query(service.routes.clone(), address, survey::status_timeout(service)).await;
         let is_duplicate = row.replica.is_some() && rows.iter().any(|other| other.replica == row.replica);
         if !is_duplicate {
             rows.push(row);

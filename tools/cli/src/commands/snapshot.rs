@@ -57,7 +57,7 @@ pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
     // A distant service needs more time to answer at all.
     let poll = async || match survey::survey(&args.service, STATUS_TIMEOUT).await {
         Ok(rows) if have_two_thirds_answered(&rows) => Ok(rows),
-        _ => survey::survey(&args.service, survey::STATUS_TIMEOUT).await,
+        _ => survey::survey(&args.service, survey::status_timeout(&args.service)).await,
     };
     // A visible bar already shows what the command waits for.
     let mut is_wait_explained = !bar.is_hidden();

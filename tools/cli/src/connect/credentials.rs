@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::CliError;
 use crate::connect::options::ServiceOptions;
-use crate::connect::survey::{self, STATUS_TIMEOUT, survey_service};
+use crate::connect::survey::{self, survey_service};
 use crate::files::{keys, trust};
 use crate::local::running::{RunningService, SERVICES_DIR, has_credentials};
 use crate::view::Row;
@@ -144,7 +144,7 @@ async fn check_service(service: &ServiceOptions, own: ServiceId) -> Result<(), C
 /// Queries the endpoints until one of them belongs to an accepted service.
 async fn query_until(service: &ServiceOptions, accepts: impl Fn(ServiceId) -> bool) -> Result<Vec<Row>, CliError> {
     let (addresses, mut rows) = survey::resolve(service).await?;
-    let timeout = service.timeout.min(STATUS_TIMEOUT) / 3;
+    let timeout = survey::probe_timeout(service);
     let query = |address| survey::query(service.routes.clone(), address, timeout);
     let mut queries: JoinSet<_> = addresses.into_iter().map(query).collect();
     while let Some(queried) = queries.join_next().await {

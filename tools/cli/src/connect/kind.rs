@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use crate::CliError;
 use crate::connect::credentials;
 use crate::connect::options::ServiceOptions;
-use crate::connect::survey::{self, STATUS_TIMEOUT};
+use crate::connect::survey;
 use crate::view::Row;
 
 /// The delay before the endpoints are queried again.
@@ -141,7 +141,7 @@ async fn ask(
     let mut has_tls_failed_everywhere = !addresses.is_empty();
     for address in addresses {
         errors.entry(address.clone()).or_insert_with(|| "no answer yet".to_owned());
-        queries.spawn(survey::query(service.routes.clone(), address, STATUS_TIMEOUT));
+        queries.spawn(survey::query(service.routes.clone(), address, survey::status_timeout(service)));
     }
 
     while let Some(queried) = queries.join_next().await {

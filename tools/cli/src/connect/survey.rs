@@ -11,14 +11,57 @@ use std::time::Duration;
 use lockstep_client::{AdminClient, AdminError, Epochs, Routes, StatusReport, Way};
 use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::CliError;
 use crate::connect::options::{self, ServiceOptions};
 use crate::view::agreement::{self, AddressReports};
 use crate::view::{Row, check_reachable, check_service_id, membership, offences};
 
-/// The timeout for a status call. A live replica responds immediately.
+/// The timeout for a status call with the default `--timeout`. A live replica responds immediately.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The most that a long `--timeout` grants to a status call, so that a hung replica does not cost minutes.
+const STATUS_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+
+/// Returns the timeout for a status call. It grows with `--timeout`, for a service that is distant or busy.
+pub fn status_timeout(service: &ServiceOptions) -> Duration {
+    let share = service.timeout / 10 * 3;
+    share.clamp(STATUS_TIMEOUT, STATUS_TIMEOUT_MAX).min(service.timeout)
+}
+
+/// Returns the timeout for a status call that only prepares a command. A hung replica must not use up the time that the
+/// command itself needs.
+pub fn probe_timeout(service: &ServiceOptions) -> Duration {
+    status_timeout(service) / 3
+}
+
+/// Like [`survey`], but if the replicas are too slow for any to respond, it asks again until `--timeout` has passed.
+///
+/// # Errors
+/// As for [`survey`].
+pub async fn survey_patiently(service: &ServiceOptions, first_timeout: Duration) -> Result<Vec<Row>, CliError> {
+    let has_response = |rows: &[Row]| rows.iter().any(|row| row.response.is_ok());
+    let mut started = Instant::now();
+    let deadline = started + service.timeout;
+    let first_rows = survey(service, first_timeout).await?;
+    if has_response(&first_rows) {
+        return Ok(first_rows);
+    }
+
+    // A quick failure, such as a refused connection, is an answer that more time would not change.
+    let slow_from = first_timeout.min(STATUS_TIMEOUT / 3);
+    while started.elapsed() >= slow_from && Instant::now() < deadline {
+        started = Instant::now();
+        let timeout = deadline.saturating_duration_since(started).min(STATUS_TIMEOUT_MAX);
+        let rows = survey(service, timeout).await?;
+        if has_response(&rows) {
+            return Ok(rows);
+        }
+    }
+    // The errors of the last attempt may only say that no time was left for it.
+    Ok(first_rows)
+}
 
 /// Returns one row per replica, ordered by slot, with unreachable replicas last. `timeout` applies to each call.
 ///
@@ -134,8 +177,7 @@ fn displaced(rows: &[Row], advertised: &BTreeMap<ReplicaId, String>) -> Vec<Row>
 /// # Errors
 /// Fails if no replica is reachable, one belongs to an unexpected service, or it is unclear which service is meant.
 pub async fn survey_service(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
-    // A hung replica must not use up the time that the command itself needs.
-    let mut rows = survey(service, service.timeout.min(STATUS_TIMEOUT) / 3).await?;
+    let mut rows = survey_patiently(service, probe_timeout(service)).await?;
     check_reachable(&rows, &service.endpoints())?;
     check_service_id(&rows, service.service_id)?;
     let services: BTreeSet<ServiceId> = rows.iter().filter_map(|row| row.status()?.service).collect();
@@ -181,7 +223,7 @@ pub async fn check_service(service: &ServiceOptions) -> Result<(), CliError> {
     if service.service_id.is_none() {
         return Ok(());
     }
-    let rows = survey(service, service.timeout.min(STATUS_TIMEOUT) / 3).await?;
+    let rows = survey(service, probe_timeout(service)).await?;
     let may_match = |row: &Row| row.status().is_none_or(|status| status.service == service.service_id);
     if rows.iter().any(may_match) { Ok(()) } else { check_service_id(&rows, service.service_id) }
 }
@@ -261,8 +303,8 @@ fn row_of(address: String, report: StatusReport) -> Row {
 /// # Errors
 /// As for [`survey`].
 pub async fn survey_all_sites(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
-    let timeout = service.timeout.min(STATUS_TIMEOUT);
-    let mut rows = survey(service, timeout).await?;
+    let timeout = status_timeout(service);
+    let mut rows = survey_patiently(service, timeout).await?;
 
     // The relay is a replica that belongs to a site, and if possible a ready one.
     let in_a_site = rows.iter().filter(|row| row.site.is_some());
@@ -315,6 +357,21 @@ mod tests {
 
     use super::*;
     use crate::fixtures::{genesis, row};
+
+    #[test]
+    fn timeouts_of_status_calls_follow_the_option() {
+        #[derive(clap::Parser)]
+        struct Line {
+            #[command(flatten)]
+            service: ServiceOptions,
+        }
+        let in_ms = |timeout: &str| {
+            let Line { service } = clap::Parser::parse_from(["lockstep", "--timeout", timeout]);
+            (status_timeout(&service).as_millis(), probe_timeout(&service).as_millis())
+        };
+        let expected = [(300, 100), (3_000, 1_000), (3_000, 1_000), (18_000, 6_000), (30_000, 10_000)];
+        assert_eq!(["300ms", "5s", "10s", "1m", "1h"].map(in_ms), expected);
+    }
 
     #[test]
     fn command_acts_on_the_service_of_most_endpoints() {

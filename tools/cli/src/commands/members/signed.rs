@@ -14,7 +14,7 @@ use super::change::{describe_tolerance, print_result, removal_advice};
 use super::{AddArgs, ReplaceArgs};
 use crate::CliError;
 use crate::connect::options::ServiceOptions;
-use crate::connect::survey::{self, STATUS_TIMEOUT};
+use crate::connect::survey;
 use crate::output::{Output, progress};
 use crate::view::names::{self, Named};
 use crate::view::{Row, agreement};
@@ -139,7 +139,7 @@ impl Changer<'_> {
 
     /// Waits for an eligible replica at the address, at which its predecessor may still respond.
     async fn candidate(&self, newcomer: &AdminClient, replaced: Option<&Named>) -> Result<ReplicaStatus, CliError> {
-        let newcomer = newcomer.clone().with_timeout(self.service.timeout.min(STATUS_TIMEOUT) / 3);
+        let newcomer = newcomer.clone().with_timeout(survey::probe_timeout(self.service));
         let advice = "start a replica there with --fault-model byzantine and an empty data directory";
         retry(self.deadline(), async || {
             let report =
