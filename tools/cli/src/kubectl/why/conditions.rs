@@ -68,10 +68,25 @@ pub fn findings(state: &ClusterState, context: &Context, has_problem: bool) -> V
     if let Some(progressing) = if_true("Progressing")
         && progressing.reason != "ActionFailed"
     {
-        let next = "wait; no action is needed";
+        let next = advice_during(&progressing.reason, &progressing.message);
         found.push(Finding::new(Severity::Note, Reason::Progressing, &name, progressing.message.clone(), next));
     }
     found
+}
+
+/// Returns the next step for a Progressing condition. Not every wait of the operator ends by itself.
+fn advice_during(reason: &str, message: &str) -> &'static str {
+    // A message that names a field may ask for a change of it, such as of spec.storage.replaceAfter for a lost node.
+    let advises_change = message.contains("spec.");
+    match reason {
+        "SiteLeft" => "follow the message",
+        "WaitingForSites" => {
+            "follow the message if it names a step for you; otherwise check the other sites if this lasts"
+        }
+        "EvictionHeldBack" | "GrowingVolumes" => "follow the message if this lasts",
+        _ if advises_change => "follow the message if this lasts",
+        _ => "wait; no action is needed",
+    }
 }
 
 /// Returns the finding for a Degraded condition with this reason and message, unless other findings cover it.

@@ -50,6 +50,25 @@ fn no_advice_to_wait_beside_advice_to_act() {
 }
 
 #[test]
+fn wait_that_needs_the_user_is_not_said_to_need_no_action() {
+    let advice = |reason, message| {
+        let diagnosis = on_cluster(&state(&[], &[condition("Progressing", "True", reason, message)]), &healthy());
+        first(&diagnosis, Severity::Note, Reason::Progressing).next.clone()
+    };
+    for (reason, message) in [
+        ("WaitingForSites", "the sites ask for 6 voters together; set spec.site.leaving at the site that hands over"),
+        ("WaitingForSites", "waiting until site b shows at b0 that it has no data"),
+        ("SiteLeft", "this site has left; delete its resource"),
+        ("EvictionHeldBack", "a disruption budget blocks the eviction of kv-1"),
+        ("GrowingVolumes", "waiting until the storage has grown data-kv-0"),
+        ("Rolling", "waiting until kv-2 (if the node will not return, set spec.storage.replaceAfter) is ready"),
+    ] {
+        assert!(advice(reason, message).starts_with("follow the message"), "{reason}: {message}");
+    }
+    assert_eq!(advice("Rolling", "waiting until kv-2 is ready"), "wait; no action is needed");
+}
+
+#[test]
 fn pod_that_waits_for_its_claim_is_not_blamed_on_the_nodes() {
     let unscheduled = json!({"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]});
     let mut state = state(&[pod("kv-2", unscheduled)], &[]);
