@@ -22,6 +22,44 @@ fn kv_without_service_lists_what_was_tried() {
     assert!(text.starts_with("lockstep: no replica answered the read within 300ms; tried 127.0.0.1:1 ("), "{text}");
 }
 
+/// Returns a command that writes the manifests of one site in `directory`.
+fn sites(directory: &tempfile::TempDir) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_lockstep"));
+    command.current_dir(directory).arg("sites").arg(lockstep_tidy::root().join("examples/kv.yaml"));
+    command.args(["--site", "a=a0", "--ca", "site-ca"]);
+    command
+}
+
+#[test]
+fn sites_finishes_its_files_and_does_not_panic_if_its_outputs_are_closed() {
+    let directory = tempfile::tempdir().unwrap();
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let status = sites(&directory).stdout(writer.try_clone().unwrap()).stderr(writer).status().unwrap();
+    assert_eq!(status.code(), Some(141));
+    assert!(directory.path().join("sites/a.secrets.yaml").exists());
+}
+
+#[test]
+fn failure_keeps_its_exit_code_if_standard_error_is_closed() {
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_lockstep"));
+    let status = command.args(["kv", "get", "a", "--endpoints", "here"]).stderr(writer).status().unwrap();
+    assert_eq!(status.code(), Some(2));
+}
+
+#[test]
+fn sites_warns_of_host_names_until_it_knows_the_namespace() {
+    let directory = tempfile::tempdir().unwrap();
+    let warning = stderr(&sites(&directory).output().unwrap());
+    assert!(warning.contains("no namespace is set for site a") && warning.contains("kv.default.svc"), "{warning}");
+
+    let record = "sites: [{name: a, addresses: [a0], namespace: shop}]";
+    std::fs::write(directory.path().join("sites/kv.sites"), record).unwrap();
+    assert_eq!(stderr(&sites(&directory).output().unwrap()), "");
+}
+
 #[test]
 fn malformed_endpoint_is_a_usage_error() {
     let output = lockstep(&["kv", "get", "a", "--endpoints", "here"]);

@@ -16,6 +16,23 @@
 
 // The commands have parts that only the plugin uses.
 #![cfg_attr(not(feature = "kubectl"), allow(dead_code, unused_imports))]
+// `println!` panics if standard output is closed, as by `| head`. The functions of `output` return an error instead.
+#![deny(clippy::print_stdout)]
+
+/// Replaces the standard macro in this crate, which panics if standard error is closed, as by `2>&1 | head`. A message
+/// that nobody reads must not stop a command halfway. Unit tests keep the standard one, which is captured.
+#[cfg(not(test))]
+macro_rules! eprint {
+    ($($args:tt)*) => {{
+        let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!($($args)*));
+    }};
+}
+
+/// Like `eprint!`, with a line break.
+#[cfg(not(test))]
+macro_rules! eprintln {
+    ($($args:tt)*) => { eprint!("{}\n", format_args!($($args)*)) };
+}
 
 mod commands;
 mod connect;

@@ -21,13 +21,10 @@ type Addresses = [String; 3];
 pub async fn between_namespaces(old: &Scope) -> Result {
     let new = Scope { namespace: format!("{}-new", old.namespace), ..old.clone() };
     let addresses = [old, &new].map(|scope| [0, 1, 2].map(|pod| format!("kv-site-{pod}.{}.svc:7400", scope.namespace)));
-    // The exported resource names its namespace.
-    let apply = (
-        "apply -f sites/$site.secrets.yaml -f sites/$site.yaml",
-        "apply -f <(grep -hv '^ *namespace:' sites/$site.secrets.yaml) -f <(grep -v '^ *namespace:' sites/$site.yaml)",
-    );
-    let finish = ("new apply -f sites/new.yaml", "new apply -f <(grep -v '^ *namespace:' sites/new.yaml)");
-    with_scopes(&[&new], run(old, &new, addresses, &[apply, finish])).await
+    // The exported resource names its namespace, so the record must name that of the new site.
+    let edit_record = format!(r"sed -i 's/^\( *\)- name: new$/&\n\1  namespace: {}/' sites/kv.sites", new.namespace);
+    let with_namespace = format!("--ca site-ca\n{edit_record}\nlockstep sites kv.yaml");
+    with_scopes(&[&new], run(old, &new, addresses, &[("--ca site-ca", &with_namespace)])).await
 }
 
 pub async fn between_clusters(old: &Scope) -> Result {

@@ -224,7 +224,8 @@ Example:
     /// Write the manifests of a service that spans several clusters.
     ///
     /// For each site, the command writes SITE.yaml with its resource, and with --ca also SITE.secrets.yaml with new
-    /// certificates. It replaces earlier files, so run it again to change the service or to renew the certificates.
+    /// certificates. It records its options in NAME.sites beside them, and a later run needs only those that change.
+    /// Run it again to change the service or to renew the certificates.
     #[command(after_help = "\
 Example:
   lockstep sites kv.yaml --site a=kv.a.example --site b=kv.b.example --site c=kv.c.example --ca site-ca")]

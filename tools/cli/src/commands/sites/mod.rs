@@ -1,19 +1,35 @@
 //! `lockstep sites`: turns the resource of a service into one for each of its sites, with their [`secrets`].
+//!
+//! A run reads the [`record`] of the last one, applies its options to it, selects the [`issuers`], and writes the
+//! manifests, the Secrets and the record. A run without options therefore changes nothing but the certificates.
 
+mod issuers;
+mod record;
 mod secrets;
+#[cfg(test)]
+mod tests;
+mod written;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::SystemTime;
 
 use clap::Args;
 use lockstep_api::resource::{self, ReplicatedService, Site};
 use lockstep_client::genesis_to_json;
+use lockstep_tls::ServiceName;
 use lockstep_types::FaultModel;
 use serde_json::{Value, json};
 
+use self::issuers::{Issuer, Selection};
+use self::record::{Record, SiteRecord};
 use crate::CliError;
-use crate::commands::certificate::{DEFAULT_NAMESPACE, lifetime};
+use crate::commands::certificate::{DEFAULT_NAMESPACE, lifetime, timestamp};
 use crate::files::{certificates, input, resource::read_required, trust};
+use crate::output::print_raw;
+
+const DEFAULT_SERVICE_TYPE: &str = "LoadBalancer";
+const DEFAULT_LIFETIME: &str = "8760h";
 
 /// Arguments of `sites`.
 #[derive(Debug, Args)]
@@ -22,9 +38,10 @@ pub struct SitesArgs {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// A site, with the HOST or HOST:PORT at which all sites reach each of its replicas. Repeat the option for each
-    /// site. The first one founds the service.
-    #[arg(long = "site", value_name = "NAME=ADDRESS,...", required = true, value_parser = site)]
-    sites: Vec<Site>,
+    /// site. The first one founds the service. The list replaces the recorded one, and resets --replicas and
+    /// --leaving. Together with --ca, it also resets --trust.
+    #[arg(long = "site", value_name = "NAME=ADDRESS,...", value_parser = site)]
+    sites: Vec<SiteRecord>,
     /// Run fewer replicas at a site than it has addresses. Use it to scale down before you remove an address. May be
     /// repeated.
     #[arg(long, value_name = "NAME=COUNT", value_parser = count)]
@@ -32,137 +49,254 @@ pub struct SitesArgs {
     /// A site that hands its votes to the others. May be repeated.
     #[arg(long, value_name = "NAME")]
     leaving: Vec<String>,
-    /// The type of the Service that exposes each replica.
-    #[arg(long, value_name = "TYPE", default_value = "LoadBalancer", value_parser = ["LoadBalancer", "NodePort", "ClusterIP"])]
-    service_type: String,
+    /// The type of the Service that exposes each replica. The first run defaults to LoadBalancer.
+    #[arg(long, value_name = "TYPE", value_parser = ["LoadBalancer", "NodePort", "ClusterIP"])]
+    service_type: Option<String>,
     /// An annotation for these Services, in which $(HOST) stands for the replica's host. May be repeated.
     #[arg(long = "annotation", value_name = "KEY=VALUE", value_parser = annotation)]
     annotations: Vec<(String, String)>,
-    /// The directory of the CA that issues the certificates. A new CA is created if the directory does not exist. Omit
-    /// the option if the resource names your own certificates in spec.tls.secrets.
+    /// The directory of the CA that issues the certificates. A new service gets a new CA if the directory does not
+    /// exist. Omit the option if the resource names your own certificates in spec.tls.secrets.
     #[arg(long, value_name = "DIR")]
     ca: Option<PathBuf>,
-    /// Write the Secrets of only this site. A Byzantine service needs it with --ca, because each site has its own CA.
-    #[arg(long, value_name = "NAME", requires = "ca")]
+    /// Give an existing service a CA that it does not trust, and create that CA if its directory does not exist. Sites
+    /// and clients reject each other until all have their new Secrets.
+    #[arg(long)]
+    new_ca: bool,
+    /// Write the Secrets of only this site. A Byzantine service needs it with its first --ca, because each site has its
+    /// own CA.
+    #[arg(long, value_name = "NAME")]
     own: Option<String>,
-    /// The certificate of another site's CA, which these Secrets should trust too. May be repeated.
-    #[arg(long, value_name = "FILE", requires = "ca")]
+    /// The certificate of another CA that the Secrets should trust too, such as another site's or the next one. May be
+    /// repeated.
+    #[arg(long, value_name = "FILE")]
     trust: Vec<PathBuf>,
+    /// The certificate of a CA that the Secrets should stop trusting. May be repeated.
+    #[arg(long, value_name = "FILE")]
+    distrust: Vec<PathBuf>,
     /// The genesis of a Byzantine service, once the sites have agreed on it.
     #[arg(long, value_name = "FILE")]
     genesis: Option<PathBuf>,
-    /// The time for which the certificates are valid.
-    #[arg(long, default_value = "8760h", value_parser = lifetime, value_name = "DURATION", requires = "ca")]
-    lifetime: Duration,
-    /// The directory for the manifests.
+    /// The time for which the certificates are valid. The first run defaults to 8760h.
+    #[arg(long, value_parser = lifetime_text, value_name = "DURATION")]
+    lifetime: Option<String>,
+    /// The directory for the manifests and the record.
     #[arg(long, value_name = "DIR", default_value = "sites")]
     output_dir: PathBuf,
 }
 
 impl SitesArgs {
-    fn sites_with_secrets(&self) -> impl Iterator<Item = &Site> {
-        self.sites.iter().filter(|site| self.own.as_ref().is_none_or(|own| *own == site.name))
+    fn record_path(&self, service: &ReplicatedService) -> PathBuf {
+        self.output_dir.join(record_name(service))
     }
 
-    fn replicas_at(&self, site: &Site) -> usize {
-        match self.replicas.iter().rfind(|(name, _)| *name == site.name) {
-            Some((_, count)) => *count,
-            None => site.addresses.len(),
-        }
+    /// Returns `true` if an option concerns the certificates that the command issues.
+    fn concerns_certificates(&self) -> bool {
+        let changes_trust = !self.trust.is_empty() || !self.distrust.is_empty();
+        self.ca.is_some() || self.new_ca || self.own.is_some() || self.lifetime.is_some() || changes_trust
     }
 }
 
 /// Writes the manifests.
 ///
 /// # Errors
-/// Fails without writing anything if the resource, a site or the CA is invalid.
+/// Fails without writing anything if the resource, the record, a site or the CA is invalid.
 pub fn run(args: &SitesArgs) -> Result<(), CliError> {
+    // Printing comes last, so that a closed output cannot leave some of the files unwritten.
+    let report = write(args)?;
+    print_raw(format!("{}\n", report.join("\n")).as_bytes())
+}
+
+/// Writes all files, and returns the lines that report it.
+fn write(args: &SitesArgs) -> Result<Vec<String>, CliError> {
     let service = read_required(&args.file)?;
-    check(args, &service).map_err(CliError::Usage)?;
-    let genesis = match args.genesis.as_deref() {
-        Some(file) => Some(genesis_to_json(&trust::read(file)?)),
-        None => None,
-    };
-    let trusted = secrets::trusted(&args.trust)?;
+    if service.spec.site.is_some() {
+        let file = input::name(&args.file);
+        return Err(CliError::Usage(format!("{file} has spec.site already; pass the resource without it")));
+    }
+    let stored = Record::read(&args.record_path(&service))?;
+    let earlier = stored.clone().or_else(|| written::record(&args.output_dir, &service, &args.sites));
+
+    let mut record = earlier.clone().unwrap_or_default();
+    apply_site_options(args, &service, &mut record).map_err(CliError::Usage)?;
+    if let Some(file) = &args.genesis {
+        record.genesis = Some(genesis_to_json(&trust::read(file)?));
+    }
+    check(&service, &record).map_err(CliError::Usage)?;
+    let issuers = apply_certificate_options(args, &service, &mut record)?;
 
     let mut files = Vec::new();
-    for site in &args.sites {
-        let manifest = yaml(&resource_of(args, &service, site, genesis.as_deref()))?;
+    let mut backups = Vec::new();
+    for site in &record.sites {
+        let resource = resource_of(&service, &record, site);
+        let manifest = yaml(&resource)?;
         let invalid = |errors: Vec<String>| CliError::Usage(format!("site {}: {}", site.name, errors.join("; ")));
         resource::parse(&manifest).map_err(invalid)?;
-        files.push((format!("{}.yaml", site.name), manifest));
-    }
-    if let Some(directory) = &args.ca {
-        let holders = secrets::holders(&service, &certificate_name(&service), &args.sites)?;
-        let authority = secrets::authority(directory)?;
-        for site in args.sites_with_secrets() {
-            let mut documents = Vec::new();
-            for holder in &holders {
-                let secret = holder.issue(&service, &authority, &trusted, args.lifetime)?;
-                documents.push(yaml(&secret)?);
-            }
-            files.push((format!("{}.secrets.yaml", site.name), documents.join("---\n")));
+        files.push((written::manifest_name(&site.name), manifest));
+        if let Some(place) = backup_place(&resource) {
+            backups.push(format!("site {} keeps its backups in {place}", site.name));
         }
     }
+    for issuer in &issuers {
+        files.extend(secrets_of(&service, &record, issuer)?);
+    }
+    // An unchanged record keeps its user's comments and layout.
+    if stored.as_ref() != Some(&record) {
+        files.push((record_name(&service), record.to_text()?));
+    }
 
-    let written: Vec<_> = files.iter().map(|(name, text)| (name.as_str(), text.as_bytes())).collect();
-    certificates::write(&args.output_dir, &written)?;
+    let mut report = Vec::new();
+    for Issuer { authority, directory, .. } in issuers.iter().filter(|issuer| issuer.is_created) {
+        certificates::write_authority(directory, authority)?;
+        report.push(format!("created a CA in {}; keep it secret, and keep it for later runs", directory.display()));
+    }
+    let contents: Vec<_> = files.iter().map(|(name, text)| (name.as_str(), text.as_bytes())).collect();
+    certificates::write(&args.output_dir, &contents)?;
+
+    if let Some(earlier) = &earlier {
+        report.extend(record.changes_since(earlier));
+    }
     for (name, _) in &files {
-        println!("wrote {}", args.output_dir.join(name).display());
+        report.push(format!("wrote {}", args.output_dir.join(name).display()));
+    }
+    report.extend(backups);
+    for certificate in &record.trust {
+        let fingerprint = secrets::fingerprint(certificate);
+        if issuers.iter().all(|issuer| issuer.fingerprint() != fingerprint) {
+            report.push(format!("the Secrets also trust the CA {fingerprint}"));
+        }
+    }
+    warn_of_unknown_namespaces(args, &service, &record, &issuers);
+    Ok(report)
+}
+
+/// Enters the options for the sites and their Services into the record.
+fn apply_site_options(args: &SitesArgs, service: &ReplicatedService, record: &mut Record) -> Result<(), String> {
+    if !args.sites.is_empty() {
+        // A site keeps the settings that only the record can state.
+        let with_recorded_settings = |given: &SiteRecord| {
+            let recorded = record.site(&given.name).cloned().unwrap_or_default();
+            SiteRecord { namespace: recorded.namespace, service: recorded.service, ca: recorded.ca, ..given.clone() }
+        };
+        record.sites = args.sites.iter().map(with_recorded_settings).collect();
+    }
+    if record.sites.is_empty() {
+        let path = args.record_path(service);
+        return Err(format!("no sites are recorded in {}; pass --site, or correct --output-dir", path.display()));
+    }
+
+    for (name, count) in &args.replicas {
+        let site = record.site_mut(name)?;
+        site.replicas = if *count == site.addresses.len() { None } else { Some(*count) };
+    }
+    if !args.leaving.is_empty() {
+        record.sites.iter_mut().for_each(|site| site.leaving = false);
+    }
+    for name in &args.leaving {
+        record.site_mut(name)?.leaving = true;
+    }
+    if let Some(own) = &args.own {
+        record.site_mut(own)?;
+    }
+
+    if args.service_type.is_some() {
+        record.service.type_.clone_from(&args.service_type);
+        record.sites.iter_mut().for_each(|site| site.service.type_ = None);
+    }
+    record.service.type_.get_or_insert_with(|| DEFAULT_SERVICE_TYPE.to_owned());
+    if !args.annotations.is_empty() {
+        record.service.annotations = args.annotations.iter().cloned().collect();
     }
     Ok(())
 }
 
+/// Enters the options for the certificates into the record, and returns the CAs that issue them. There are none if the
+/// resource names its own certificates.
+fn apply_certificate_options(
+    args: &SitesArgs,
+    service: &ReplicatedService,
+    record: &mut Record,
+) -> Result<Vec<Issuer>, CliError> {
+    if has_own_certificates(service) {
+        if args.concerns_certificates() {
+            let message = "the sites need certificates from one CA: either pass --ca DIR and the options for its \
+                           certificates, or set spec.tls.secrets";
+            return Err(CliError::Usage(message.to_owned()));
+        }
+        record.sites.iter_mut().for_each(|site| site.ca = None);
+        record.ca = None;
+        record.service_name = None;
+        record.lifetime = None;
+        record.trust.clear();
+        return Ok(Vec::new());
+    }
+
+    let earlier = record.clone();
+    let trusted = secrets::read_certificates("--trust", &args.trust).map_err(CliError::Usage)?;
+    let distrusted = secrets::read_certificates("--distrust", &args.distrust).map_err(CliError::Usage)?;
+    // A command with --site and --ca states the trusted CAs in full, so one that it omits is revoked. Byzantine sites
+    // cannot do without the CAs of the others, and keep them unless the command names any.
+    let is_in_full = !args.sites.is_empty() && args.ca.is_some();
+    let keeps_trust = !is_in_full || (is_byzantine(service) && trusted.is_empty());
+    if keeps_trust {
+        let added = trusted.into_iter().filter(|certificate| !earlier.trust.contains(certificate));
+        record.trust.extend(added);
+    } else {
+        record.trust = trusted;
+    }
+    record.trust.retain(|certificate| !distrusted.contains(certificate));
+
+    let namespace = service.metadata.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE);
+    record.service_name.get_or_insert_with(|| format!("{namespace}/{}", name_of(service)));
+    if args.lifetime.is_some() {
+        record.lifetime.clone_from(&args.lifetime);
+    }
+    record.lifetime.get_or_insert_with(|| DEFAULT_LIFETIME.to_owned());
+
+    let issuers = Selection { args, service, earlier: &earlier }.issuers(record)?;
+    for certificate in &distrusted {
+        let fingerprint = secrets::fingerprint(certificate);
+        if issuers.iter().any(|issuer| issuer.fingerprint() == fingerprint) {
+            let message = format!("--distrust names the CA {fingerprint}, which issues the certificates");
+            return Err(CliError::Usage(format!("{message}; change to another with --ca first")));
+        }
+        if !earlier.trust.contains(certificate) {
+            eprintln!("lockstep: warning: --distrust names the CA {fingerprint}, which the Secrets did not trust");
+        }
+    }
+    Ok(issuers)
+}
+
 /// Checks what no single resource shows.
-fn check(args: &SitesArgs, service: &ReplicatedService) -> Result<(), String> {
-    let mut named = args.leaving.iter().chain(&args.own).chain(args.replicas.iter().map(|(name, _)| name));
-    if let Some(unknown) = named.find(|name| args.sites.iter().all(|site| site.name != **name)) {
-        return Err(format!("site {unknown:?} is not among --site"));
-    }
-    if service.spec.site.is_some() {
-        return Err(format!("{} has spec.site already; pass the resource without it", input::name(&args.file)));
-    }
-
-    let has_secrets = service.spec.tls.as_ref().is_some_and(|tls| tls.secrets.is_some());
-    if has_secrets == args.ca.is_some() {
-        return Err("the sites need certificates from one CA: either pass --ca DIR, or set spec.tls.secrets".to_owned());
-    }
-    let is_byzantine = service.spec.fault_model == resource::FaultModel::Byzantine;
-    if is_byzantine && args.ca.is_some() && args.own.is_none() {
-        return Err(
-            "a site's CA grants admin access to its replicas; pass --own SITE, and --trust for the others".into()
-        );
-    }
-    let lacks_other_cas = args.trust.len() + 1 < args.sites.len();
-    if is_byzantine && args.own.is_some() && lacks_other_cas {
-        return Err("pass the certificate of each other site's CA with --trust".to_owned());
-    }
-    let is_written = |site: &Site| args.output_dir.join(format!("{}.secrets.yaml", site.name)).exists();
-    if let Some(ca) = &args.ca
-        && !ca.exists()
-        && args.sites_with_secrets().any(is_written)
-    {
-        return Err(format!(
-            "{} does not exist, and a new CA would not match the Secrets in {}; correct --ca, or remove them",
-            ca.display(),
-            args.output_dir.display()
-        ));
-    }
-
-    let endpoints: Vec<_> = args.sites.iter().flat_map(Site::endpoints).collect();
+fn check(service: &ReplicatedService, record: &Record) -> Result<(), String> {
+    let sites = record.listed_sites();
+    let endpoints: Vec<_> = sites.iter().flat_map(Site::endpoints).collect();
     if let Some((host, port)) = endpoints.iter().find(|(host, port)| endpoints.contains(&(host, port.wrapping_add(1))))
     {
         return Err(format!("{host}:{port} also needs the next port, for its peers; leave a gap of two"));
     }
 
-    check_voters(args, is_byzantine)
+    for site in &record.sites {
+        if let Some(namespace) = &site.namespace
+            && ServiceName::new(namespace, name_of(service)).is_err()
+        {
+            return Err(format!("site {}: {namespace:?} is not the name of a namespace", site.name));
+        }
+    }
+    let namespaces: BTreeSet<&str> = record.sites.iter().filter_map(|site| namespace_of(service, site)).collect();
+    let has_service_name = service.spec.tls.as_ref().is_some_and(|tls| tls.service_name.is_some());
+    if namespaces.len() > 1 && has_own_certificates(service) && !has_service_name {
+        return Err("the sites have different namespaces; set spec.tls.serviceName to that of the certificates".into());
+    }
+
+    check_voters(record, is_byzantine(service))
 }
 
 /// Checks the number of voters and their spread over the sites that stay. It only warns, unless one site could stop a
 /// Byzantine service.
-fn check_voters(args: &SitesArgs, is_byzantine: bool) -> Result<(), String> {
-    let staying = args.sites.iter().filter(|site| !args.leaving.contains(&site.name));
-    let voters_by_site: Vec<usize> = staying.map(|site| args.replicas_at(site)).collect();
+fn check_voters(record: &Record, is_byzantine: bool) -> Result<(), String> {
+    let staying = record.sites.iter().filter(|site| !site.leaving);
+    let voters_by_site: Vec<usize> = staying.map(SiteRecord::replica_count).collect();
     let voters: usize = voters_by_site.iter().sum();
     let most_at_one_site = voters_by_site.iter().copied().max().unwrap_or(0);
     let model = if is_byzantine { FaultModel::Byzantine } else { FaultModel::Crash };
@@ -184,28 +318,88 @@ fn check_voters(args: &SitesArgs, is_byzantine: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the NAMESPACE/NAME in the certificates.
-fn certificate_name(service: &ReplicatedService) -> String {
-    let namespace = service.metadata.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE);
-    format!("{namespace}/{}", service.metadata.name.as_deref().unwrap_or_default())
+/// Warns if the command has issued certificates without knowing the namespace in which they will be used.
+fn warn_of_unknown_namespaces(args: &SitesArgs, service: &ReplicatedService, record: &Record, issuers: &[Issuer]) {
+    let issued = issuers.iter().flat_map(|issuer| &issuer.sites).filter_map(|name| record.site(name));
+    let unplaced = issued.filter(|site| namespace_of(service, site).is_none());
+    let names: Vec<&str> = unplaced.map(|site| site.name.as_str()).collect();
+    if names.is_empty() {
+        return;
+    }
+    eprintln!(
+        "lockstep: warning: no namespace is set for site {}, so the certificates have host names such as \
+         {}.{DEFAULT_NAMESPACE}.svc; for another namespace, set metadata.namespace in {}, or each site's namespace in \
+         {}, and run the command again",
+        names.join(", "),
+        name_of(service),
+        input::name(&args.file),
+        args.record_path(service).display()
+    );
+}
+
+fn name_of(service: &ReplicatedService) -> &str {
+    service.metadata.name.as_deref().unwrap_or_default()
+}
+
+fn record_name(service: &ReplicatedService) -> String {
+    format!("{}.sites", name_of(service))
+}
+
+fn namespace_of<'a>(service: &'a ReplicatedService, site: &'a SiteRecord) -> Option<&'a str> {
+    site.namespace.as_deref().or(service.metadata.namespace.as_deref())
+}
+
+fn is_byzantine(service: &ReplicatedService) -> bool {
+    service.spec.fault_model == resource::FaultModel::Byzantine
+}
+
+fn has_own_certificates(service: &ReplicatedService) -> bool {
+    service.spec.tls.as_ref().is_some_and(|tls| tls.secrets.is_some())
+}
+
+/// Returns the name and the text of the file with the Secrets, for each of the issuer's sites.
+fn secrets_of(
+    service: &ReplicatedService,
+    record: &Record,
+    issuer: &Issuer,
+) -> Result<Vec<(String, String)>, CliError> {
+    let certificate_name = record.service_name.as_deref().expect("a record with a CA has the name");
+    let lifetime = lifetime(record.lifetime.as_deref().unwrap_or(DEFAULT_LIFETIME)).map_err(CliError::Usage)?;
+    let ca_expiry = issuer.authority.info().not_after;
+    if ca_expiry < SystemTime::now() + lifetime {
+        eprintln!(
+            "lockstep: warning: the CA in {} expires at {}, and the certificates with it; rotate it before then",
+            issuer.directory.display(),
+            timestamp(ca_expiry)
+        );
+    }
+
+    let listed_sites = record.listed_sites();
+    let mut files = Vec::new();
+    for site in record.sites.iter().filter(|site| issuer.sites.contains(&site.name)) {
+        let mut documents = Vec::new();
+        for holder in secrets::holders(service, certificate_name, &listed_sites, namespace_of(service, site))? {
+            let secret = holder.issue(&issuer.authority, &record.trust, lifetime)?;
+            documents.push(yaml(&secret)?);
+        }
+        files.push((written::secrets_name(&site.name), documents.join("---\n")));
+    }
+    Ok(files)
 }
 
 /// Returns the resource that `site` applies to its cluster.
-fn resource_of(args: &SitesArgs, service: &ReplicatedService, site: &Site, genesis: Option<&str>) -> Value {
+fn resource_of(service: &ReplicatedService, record: &Record, site: &SiteRecord) -> Value {
     let mut spec = json!(service.spec);
-    spec["replicas"] = args.replicas_at(site).into();
-    spec["site"] = json!({"name": site.name, "sites": args.sites, "service": {"type": args.service_type}});
-    if args.leaving.contains(&site.name) {
+    spec["replicas"] = site.replica_count().into();
+    spec["site"] = json!({"name": site.name, "sites": record.listed_sites(), "service": record.exposure_at(site)});
+    if site.leaving {
         spec["site"]["leaving"] = true.into();
     }
-    if let Some(genesis) = genesis {
-        spec["site"]["genesis"] = genesis.into();
+    if let Some(genesis) = &record.genesis {
+        spec["site"]["genesis"] = genesis.as_str().into();
     }
-    if !args.annotations.is_empty() {
-        spec["site"]["service"]["annotations"] = args.annotations.iter().cloned().collect();
-    }
-    if args.ca.is_some() {
-        spec["tls"] = json!({"secrets": secrets::names(service), "serviceName": certificate_name(service)});
+    if let Some(certificate_name) = &record.service_name {
+        spec["tls"] = json!({"secrets": secrets::names(service), "serviceName": certificate_name});
     }
     spec["tls"]["clients"] = "Required".into();
     spec["tls"]["peers"] = "Required".into();
@@ -228,20 +422,37 @@ fn resource_of(args: &SitesArgs, service: &ReplicatedService, site: &Site, genes
     if let Some(Value::Object(annotations)) = fields.get_mut("annotations") {
         annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
     }
+    if let Some(namespace) = &site.namespace {
+        metadata["namespace"] = namespace.as_str().into();
+    }
     let version = format!("{}/{}", lockstep_api::GROUP, lockstep_api::VERSION);
     json!({"apiVersion": version, "kind": lockstep_api::KIND, "metadata": metadata, "spec": spec})
+}
+
+/// Describes where the backups of a site's resource go.
+fn backup_place(resource: &Value) -> Option<String> {
+    let store = &resource["spec"]["backup"]["store"];
+    let (s3, volume) = (&store["s3"], &store["volume"]);
+    if let Some(bucket) = s3["bucket"].as_str() {
+        return Some(format!("s3://{bucket}/{}", s3["prefix"].as_str()?));
+    }
+    Some(format!("the directory {} of the volume claim {}", volume["path"].as_str()?, volume["claimName"].as_str()?))
 }
 
 fn yaml(object: &Value) -> Result<String, CliError> {
     serde_saphyr::to_string(object).map_err(CliError::failed)
 }
 
-fn site(text: &str) -> Result<Site, &'static str> {
+fn site(text: &str) -> Result<SiteRecord, &'static str> {
     let (name, addresses) = text.split_once('=').ok_or("expected NAME=ADDRESS,..., such as a=kv.a.example")?;
-    let mut site = Site::default();
-    site.name = name.to_owned();
-    site.addresses = addresses.split(',').map(|address| address.trim().to_owned()).collect();
-    Ok(site)
+    let addresses = addresses.split(',').map(|address| address.trim().to_owned()).collect();
+    Ok(SiteRecord { name: name.to_owned(), addresses, ..SiteRecord::default() })
+}
+
+/// Checks a lifetime, and keeps it as the user wrote it.
+fn lifetime_text(text: &str) -> Result<String, String> {
+    lifetime(text)?;
+    Ok(text.to_owned())
 }
 
 fn count(text: &str) -> Result<(String, usize), &'static str> {
@@ -252,86 +463,4 @@ fn count(text: &str) -> Result<(String, usize), &'static str> {
 
 fn annotation(text: &str) -> Result<(String, String), &'static str> {
     text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("expected KEY=VALUE")
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-    use std::path::Path;
-
-    use clap::Parser;
-
-    use super::*;
-    use crate::{Cli, Command};
-
-    const BACKUP: &str = "  backup: {store: {s3: {bucket: backups, prefix: team/, credentialsSecret: s3}}}\n";
-
-    fn sites(directory: &Path, more: &str, options: &str) -> Result<(), CliError> {
-        let file = directory.join("kv.yaml");
-        fs::write(&file, format!("{}{more}", include_str!("../../../../../examples/kv.yaml"))).unwrap();
-        let line = format!("lockstep sites DIR/kv.yaml --output-dir DIR/out {options}");
-        let Command::Sites(args) = Cli::parse_from(line.replace("DIR", directory.to_str().unwrap()).split(' ')).command
-        else {
-            panic!("another command")
-        };
-        run(&args)
-    }
-
-    #[test]
-    fn each_site_gets_its_resource_its_prefix_and_keys_from_one_ca() {
-        let directory = tempfile::tempdir().unwrap();
-        let read = |name: &str| fs::read_to_string(directory.path().join(name)).unwrap();
-        let more = format!("{BACKUP}  tls: {{clientCertificates: [{{secretName: app-tls, role: write}}]}}\n");
-        let options = "--site a=a0,a1 --site b=b0,b1 --site c=c0:30400 --ca DIR/ca";
-        sites(directory.path(), &more, options).unwrap();
-        let (authority, first) = (read("ca/tls.crt"), read("out/c.secrets.yaml"));
-        sites(directory.path(), &more, &format!("{options} --leaving c")).unwrap();
-        assert!(read("ca/tls.crt") == authority && read("out/c.secrets.yaml") != first);
-        assert!(first.contains("name: app-tls") && first != read("out/a.secrets.yaml"), "{first}");
-
-        let [a, c] = ["out/a.yaml", "out/c.yaml"].map(|name| json!(resource::parse(&read(name)).unwrap().spec));
-        assert_eq!((&a["replicas"], &c["replicas"], &c["site"]["leaving"]), (&json!(2), &json!(1), &json!(true)));
-        assert_eq!(a["site"]["sites"], c["site"]["sites"]);
-        assert_eq!(c["backup"]["store"]["s3"]["prefix"], "team/c");
-    }
-
-    #[test]
-    fn byzantine_site_must_have_room_for_a_replacement() {
-        let yaml = include_str!("../../../../../examples/byzantine.yaml");
-        let service = resource::parse(&format!("{yaml}  tls: {{secrets: {{replica: r, admin: a}}}}\n")).unwrap();
-        let checked = |sizes: &[usize]| {
-            let site = |(site, size): (usize, &usize)| {
-                let addresses: Vec<_> = (0..*size).map(|ordinal| format!("s{site}-{ordinal}")).collect();
-                format!("--site=s{site}={}", addresses.join(","))
-            };
-            let words = ["lockstep", "sites", "file"].map(str::to_owned).into_iter();
-            let Command::Sites(args) = Cli::parse_from(words.chain(sizes.iter().enumerate().map(site))).command else {
-                panic!("another command")
-            };
-            check(&args, &service)
-        };
-        assert_eq!([&[1; 4][..], &[1; 7], &[2; 5]].map(checked), [Ok(()), Ok(()), Ok(())]);
-        for sizes in [&[2, 1, 1][..], &[2, 2, 2, 1], &[3, 3, 2, 2]] {
-            assert!(checked(sizes).is_err_and(|error| error.contains("one site could stop")), "{sizes:?}");
-        }
-    }
-
-    #[test]
-    fn mistake_is_named_and_writes_nothing() {
-        for (options, cause) in [
-            ("--site a=a0", "either pass --ca"),
-            ("--site a=a0 --site a=a1 --ca DIR/ca", "different names"),
-            ("--site ../a=a0 --ca DIR/ca", "the name of a site must be"),
-            ("--site a=a0 --site b=a0 --ca DIR/ca", "listed twice"),
-            ("--site a=n:30400,n:30401 --ca DIR/ca", "leave a gap"),
-            ("--site a=https://a0 --ca DIR/ca", "without a scheme"),
-            ("--site a=a0 --replicas a=3 --ca DIR/ca", "an address for each"),
-            ("--site a=a0 --leaving b --ca DIR/ca", "not among --site"),
-        ] {
-            let directory = tempfile::tempdir().unwrap();
-            let error = sites(directory.path(), "", options).unwrap_err().to_string();
-            assert!(error.contains(cause), "{options}: {error}");
-            assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1, "{options}");
-        }
-    }
 }
