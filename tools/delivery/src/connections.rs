@@ -4,6 +4,7 @@
 //! on using an old address that still answers. The pool is therefore replaced regularly, and sooner after a failure.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use lockstep_delivery_queue::Setback;
@@ -29,6 +30,8 @@ pub struct Connections {
     tls: Arc<Option<Secret>>,
     connect_timeout: Duration,
     pool: Mutex<Pool>,
+    /// Whether TLS has failed since the last response.
+    fails_tls: AtomicBool,
 }
 
 struct Pool {
@@ -50,7 +53,17 @@ impl Connections {
         // An attempt that times out counts as uncertain, so a connection that never opens must fail before that.
         let connect_timeout = timeout / 2;
         let pool = Pool { client: client(tls.as_ref(), connect_timeout)?, created: Instant::now(), has_failed: false };
-        Ok(Connections { tls: Arc::new(tls), connect_timeout, pool: Mutex::new(pool) })
+        Ok(Connections {
+            tls: Arc::new(tls),
+            connect_timeout,
+            pool: Mutex::new(pool),
+            fails_tls: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns true if an exchange has failed in TLS, and none has succeeded since.
+    pub fn fails_tls(&self) -> bool {
+        self.fails_tls.load(Ordering::Relaxed)
     }
 
     /// Notes that the present connections may lead to the wrong address.
@@ -93,10 +106,19 @@ impl Connections {
             let headers = response.headers().iter();
             let headers =
                 headers.map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into()));
-            Ok(HttpResponse::new(response.status().as_u16(), headers.collect(), body))
+            Ok::<_, reqwest::Error>(HttpResponse::new(response.status().as_u16(), headers.collect(), body))
         };
         match timeout_at(deadline.into(), exchange).await {
-            Ok(result) => result.map_err(|error: reqwest::Error| classify(&error.without_url())),
+            Ok(Ok(response)) => {
+                self.fails_tls.store(false, Ordering::Relaxed);
+                Ok(response)
+            }
+            Ok(Err(error)) => {
+                if ServerTrust::explain(&error, CA_FILE).is_some() {
+                    self.fails_tls.store(true, Ordering::Relaxed);
+                }
+                Err(classify(&error.without_url()))
+            }
             Err(_) => {
                 let rounded_up = Duration::from_millis((time_left.as_millis() as u64).div_ceil(100) * 100);
                 Err(ExchangeError::Transient(Setback::new(format!("no answer within {rounded_up:?}"), true)))

@@ -10,6 +10,7 @@ use reqwest::header::AUTHORIZATION;
 
 use crate::connections::{Connections, ExchangeError};
 use crate::oauth::{Token, Tokens};
+use crate::obstacle::{Cause, Obstacle};
 use crate::redact::Redactor;
 use crate::request::{Template, key_form};
 use crate::secrets::Secrets;
@@ -45,23 +46,34 @@ pub fn policy(destination: &Destination) -> Result<Policy, String> {
 
 impl Endpoint {
     /// Blocks while it reads the system's CAs.
-    pub fn new(destination: &Destination, secrets: &Secrets) -> Result<Self, String> {
-        let policy = policy(destination)?;
+    pub fn new(destination: &Destination, secrets: &Secrets) -> Result<Self, Obstacle> {
+        let policy = policy(destination).map_err(|problem| Cause::Settings.with(problem))?;
         let template = Template::new(destination, &secrets.headers)?;
         let oauth = destination.oauth.as_ref();
         if oauth.is_some() && template.secret_headers.contains_key(AUTHORIZATION) {
-            return Err("cannot use the key Authorization of the headersSecret: oauth sets that header".to_owned());
+            let problem = "cannot use the key Authorization of the headersSecret: oauth sets that header";
+            return Err(Cause::HeadersSecret.with(problem));
         }
         let is_https = |url: &str| url.starts_with("https:");
         let needs_tls = is_https(&destination.url) || oauth.is_some_and(|oauth| is_https(&oauth.token_url));
         let tls = needs_tls.then(|| secrets.tls.clone());
+        let tls_cause = if needs_tls && !secrets.tls.is_empty() { Cause::TlsSecret } else { Cause::Settings };
+        let redactor = Redactor::new(secrets.headers.values().map(String::as_str));
         Ok(Endpoint {
-            connections: Connections::new(tls, policy.timeout_max())?,
+            connections: Connections::new(tls, policy.timeout_max()).map_err(|problem| tls_cause.with(problem))?,
             tokens: oauth.map(|oauth| Tokens::new(oauth, &secrets.oauth)).transpose()?,
-            redactor: Redactor::new(secrets.headers.values().map(String::as_str))?,
+            redactor: redactor.map_err(|problem| Cause::HeadersSecret.with(problem))?,
             policy,
             template,
         })
+    }
+
+    /// Returns what the attempts have shown to keep messages from reaching the destination, other than its being down.
+    pub fn obstacle(&self) -> Option<Cause> {
+        if self.tokens.as_ref().is_some_and(Tokens::is_refused) {
+            return Some(Cause::TokenRefused);
+        }
+        self.connections.fails_tls().then_some(Cause::TlsHandshake)
     }
 
     /// Makes an attempt, which starts at `started` and may take `timeout`.
@@ -122,5 +134,88 @@ impl Endpoint {
             }
         }
         Ok(response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_types::LogTime;
+    use lockstep_types::outbox::{DeliveryKey, HttpRequest, Stream};
+    use serde_json::{Value, json};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Loads a destination whose three Secrets have the given JSON values.
+    fn load(destination: Value, [headers, tls, oauth]: [Value; 3]) -> Result<Endpoint, Obstacle> {
+        let secret = |value| serde_json::from_value(value).unwrap();
+        let secrets = Secrets { headers: secret(headers), tls: secret(tls), oauth: secret(oauth) };
+        Endpoint::new(&serde_json::from_value(destination).unwrap(), &secrets)
+    }
+
+    /// Starts a server that answers its connections with these statuses, in plaintext. Returns its address.
+    async fn serve(statuses: &'static [u16]) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            for status in statuses {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                stream.read_u8().await.unwrap();
+                let body = r#"{"access_token":"t"}"#;
+                let head = format!("HTTP/1.1 {status} \r\nconnection: close\r\ncontent-length: {}", body.len());
+                stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+                let _ = stream.read_to_end(&mut Vec::new()).await;
+            }
+        });
+        address
+    }
+
+    async fn obstacle_after_attempt(endpoint: &Endpoint) -> Option<Cause> {
+        let key = DeliveryKey::new(Stream::default(), 7, None);
+        let request = HttpRequest::new("POST", "", Vec::new(), "");
+        let message = Message::new("a".to_owned(), key, LogTime::default(), request);
+        endpoint.attempt(&message, Instant::now(), Duration::from_secs(60)).await;
+        endpoint.obstacle()
+    }
+
+    #[test]
+    fn obstacle_blames_the_secret_at_fault_and_quotes_no_value() {
+        let oauth = json!({"secret": "client", "tokenUrl": "http://127.0.0.1"});
+        let destination = json!({"name": "a", "url": "https://127.0.0.1", "oauth": oauth});
+        let client = || json!({"client-id": "a", "client-secret": "hunter2"});
+        for (secrets, expected) in [
+            ([json!({"X-Key": "hunter2\nwrapped"}), json!({}), client()], Cause::HeadersSecret),
+            ([json!({"Authorization": "hunter2"}), json!({}), client()], Cause::HeadersSecret),
+            ([json!({}), json!({"ca.crt": "hunter2"}), client()], Cause::TlsSecret),
+        ] {
+            let obstacle = load(destination.clone(), secrets).err().expect("an obstacle");
+            assert!(obstacle.cause == expected && !obstacle.detail.contains("hunter2"), "{obstacle:?}");
+        }
+
+        let plain = json!({"name": "a", "url": "http://127.0.0.1", "oauth": oauth});
+        let without_id = load(plain, [json!({}), json!({}), json!({"client-secret": "hunter2"})]);
+        assert_eq!(without_id.err().map(|obstacle| obstacle.cause), Some(Cause::OAuthSecret));
+    }
+
+    #[tokio::test]
+    async fn refused_client_is_an_obstacle_but_a_server_that_is_down_is_not() {
+        let cases = [(&[401][..], Some(Cause::TokenRefused)), (&[503], None), (&[200, 503], None)];
+        for (statuses, expected) in cases {
+            let url = format!("http://{}", serve(statuses).await);
+            let destination = json!({"name": "a", "url": url, "oauth": {"secret": "client", "tokenUrl": url}});
+            let client = json!({"client-id": "a", "client-secret": "hunter2"});
+            let endpoint = load(destination, [json!({}), json!({}), client]).expect("an endpoint");
+            assert_eq!(obstacle_after_attempt(&endpoint).await, expected, "{statuses:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn failed_handshake_is_an_obstacle() {
+        let authority = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap().cert.pem();
+        let destination = json!({"name": "a", "url": format!("https://{}", serve(&[400]).await)});
+        let endpoint = load(destination, [json!({}), json!({"ca.crt": authority}), json!({})]);
+        let endpoint = endpoint.expect("an endpoint");
+        assert_eq!(obstacle_after_attempt(&endpoint).await, Some(Cause::TlsHandshake));
     }
 }

@@ -11,13 +11,15 @@
 //! | `connections` | keeps the connections to a destination, and makes an exchange |
 //! | `oauth` | gets access tokens |
 //! | `secrets` | reads a destination's Secrets |
-//! | `redact` | removes them from responses |
+//! | `obstacle` | says why a destination is not usable |
+//! | `redact` | removes secrets from responses |
 //! | `metrics` | `/metrics` and `/healthz` |
 
 mod connections;
 mod endpoint;
 mod metrics;
 mod oauth;
+mod obstacle;
 mod redact;
 mod request;
 mod secrets;

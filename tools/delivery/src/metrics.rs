@@ -12,6 +12,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
+use crate::obstacle::Cause;
+
 /// Why a worker is not ready. Its log has the cause, which the unauthenticated port does not show.
 pub(crate) const CANNOT_FETCH: &str = "cannot fetch messages";
 pub(crate) const CANNOT_REPORT: &str = "cannot report answers";
@@ -27,6 +29,7 @@ pub struct Metrics {
     attempts: Family<Labels, Counter>,
     duration: Family<Labels, Histogram>,
     usable: Family<Labels, Gauge>,
+    obstacles: Family<Labels, Gauge>,
     pub(crate) service_errors: Counter,
     pub(crate) readiness: Readiness,
 }
@@ -38,6 +41,10 @@ pub struct Series {
     given_up: Counter,
     duration: Histogram,
     pub usable: Gauge,
+    labels: Labels,
+    obstacles: Family<Labels, Gauge>,
+    /// The cause that `obstacles` has for this destination.
+    obstacle: Option<Cause>,
 }
 
 impl Metrics {
@@ -49,6 +56,7 @@ impl Metrics {
             attempts: Family::default(),
             duration: Family::new_with_constructor(|| Histogram::new(exponential_buckets(0.001, 4.0, 9))),
             usable: Family::default(),
+            obstacles: Family::default(),
             service_errors: Counter::default(),
         }
     }
@@ -64,7 +72,16 @@ impl Metrics {
         let given_up = attempts("given_up");
         let duration = self.duration.get_or_create_owned(&labels);
         let usable = self.usable.get_or_create_owned(&labels);
-        Series { answered, retried, given_up, duration, usable }
+        Series {
+            answered,
+            retried,
+            given_up,
+            duration,
+            usable,
+            labels,
+            obstacles: self.obstacles.clone(),
+            obstacle: None,
+        }
     }
 
     /// Serves `/metrics`, `/healthz` and `/readyz` in the background, and returns the address. The worker counts as
@@ -87,12 +104,29 @@ impl Metrics {
         own.register("attempts", "Attempts to deliver a message, by their result", self.attempts.clone());
         own.register("attempt_duration_seconds", "The duration of those attempts", self.duration.clone());
         own.register("destination_usable", "0 while a Secret is missing or invalid, or else 1", self.usable.clone());
+        own.register("destination_obstacle", "1 while this cause keeps messages waiting", self.obstacles.clone());
         own.register("service_errors", "Failures to fetch messages or to report answers", self.service_errors.clone());
         registry
     }
 }
 
 impl Series {
+    /// Shows what keeps the worker from using the destination, if anything does.
+    pub fn set_obstacle(&mut self, obstacle: Option<Cause>) {
+        let previous = std::mem::replace(&mut self.obstacle, obstacle);
+        if previous == obstacle {
+            return;
+        }
+        let labels = |cause: Cause| [&self.labels[..], &[("cause", cause.label().to_owned())]].concat();
+        // The new cause comes first, so that no scrape finds the destination without one.
+        if let Some(cause) = obstacle {
+            self.obstacles.get_or_create(&labels(cause)).set(1);
+        }
+        if let Some(cause) = previous {
+            self.obstacles.remove(&labels(cause));
+        }
+    }
+
     /// Counts the end of an attempt. One that was not made has no duration.
     pub fn count(&self, verdict: &Verdict, took: Option<Duration>) {
         if let Some(took) = took {
@@ -103,5 +137,27 @@ impl Series {
             Verdict::Retried(_) => self.retried.inc(),
             Verdict::GivenUp(_) => self.given_up.inc(),
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn page_has_only_the_present_obstacle_of_each_destination() {
+        let metrics = Metrics::new();
+        let (mut pay, _other) = (metrics.series("pay"), metrics.series("other"));
+        let mut samples_after = |obstacle| {
+            pay.set_obstacle(obstacle);
+            let mut page = String::new();
+            prometheus_client::encoding::text::encode(&mut page, &metrics.registry()).unwrap();
+            assert!(page.contains("lockstep_delivery_destination_usable{destination=\"pay\"} 0\n"), "{page}");
+            let samples = page.lines().filter_map(|line| line.strip_prefix("lockstep_delivery_destination_obstacle"));
+            samples.map(str::to_owned).collect::<Vec<_>>()
+        };
+        assert_eq!(samples_after(Some(Cause::HeadersSecret)), [r#"{destination="pay",cause="headers_secret"} 1"#]);
+        assert_eq!(samples_after(Some(Cause::TokenRefused)), [r#"{destination="pay",cause="token_refused"} 1"#]);
+        assert_eq!(samples_after(None), [""; 0]);
     }
 }

@@ -5,6 +5,7 @@
 //! OAuth library to do.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -17,6 +18,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 
 use crate::connections::{Connections, ExchangeError};
+use crate::obstacle::{Cause, Obstacle};
 use crate::redact::Redactor;
 use crate::request::FORM;
 use crate::secrets::Secret;
@@ -38,6 +40,8 @@ pub struct Tokens {
     request: Request,
     redactor: Redactor,
     last: Mutex<Option<Fetched>>,
+    /// Whether the token endpoint's last decision was to refuse the client.
+    is_refused: AtomicBool,
 }
 
 /// The result of the last token request. A failure is kept too, so that attempts do not flood the token endpoint.
@@ -48,14 +52,15 @@ struct Fetched {
 }
 
 impl Tokens {
-    pub fn new(oauth: &OAuth, secret: &Secret) -> Result<Self, String> {
+    pub fn new(oauth: &OAuth, secret: &Secret) -> Result<Self, Obstacle> {
         let value = |key| {
             let value = secret.get(key).filter(|value| !value.is_empty());
-            value.ok_or_else(|| format!("cannot use oauth.secret: it needs the key {key}"))
+            value.ok_or_else(|| Cause::OAuthSecret.with(format!("cannot use oauth.secret: it needs the key {key}")))
         };
         let id = value(ID_KEY)?;
         let password = value(SECRET_KEY)?;
-        let url = Url::parse(&oauth.token_url).map_err(|error| format!("oauth.tokenUrl is invalid: {error}"))?;
+        let url = Url::parse(&oauth.token_url)
+            .map_err(|error| Cause::Settings.with(format!("oauth.tokenUrl is invalid: {error}")))?;
 
         let mut request = Request::new(Method::POST, url);
         let mut form = form_urlencoded::Serializer::new(String::new());
@@ -70,7 +75,14 @@ impl Tokens {
         let fixed = [(CONTENT_TYPE, FORM), (ACCEPT, "application/json"), (ACCEPT_ENCODING, "identity")];
         request.headers_mut().extend(fixed.map(|(name, value)| (name, HeaderValue::from_static(value))));
         *request.body_mut() = Some(form.finish().into());
-        Ok(Tokens { request, redactor: Redactor::new([password.as_str()].into_iter())?, last: Mutex::new(None) })
+        let redactor =
+            Redactor::new([password.as_str()].into_iter()).map_err(|problem| Cause::OAuthSecret.with(problem))?;
+        Ok(Tokens { request, redactor, last: Mutex::new(None), is_refused: AtomicBool::new(false) })
+    }
+
+    /// Returns true if the token endpoint has refused the client, and has not accepted it since.
+    pub fn is_refused(&self) -> bool {
+        self.is_refused.load(Ordering::Relaxed)
     }
 
     /// Returns a token. If the destination has just `refused` one, the result is a later token where that is possible.
@@ -116,6 +128,11 @@ impl Tokens {
         let json = serde_json::from_slice::<Value>(&response.body).unwrap_or_default();
         let token = json["access_token"].as_str().unwrap_or_default();
         let is_success = (200..300).contains(&status);
+        // An endpoint that is down or busy says nothing about the credentials.
+        let is_refused = matches!(status, 400 | 401 | 403);
+        if is_success || is_refused {
+            self.is_refused.store(is_refused, Ordering::Relaxed);
+        }
         if !is_success || token.is_empty() {
             let error = json["error"].as_str().map_or("no access_token".to_owned(), |error| self.redactor.text(error));
             let retry_after = match Outcome::of(response, &Policy::default(), SystemTime::now()) {

@@ -10,6 +10,7 @@ use reqwest::header::{ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, 
 use reqwest::{Method, Request, Url};
 use serde::de::IgnoredAny;
 
+use crate::obstacle::{Cause, Obstacle};
 use crate::secrets::Secret;
 
 const KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
@@ -37,20 +38,21 @@ pub fn key_form(destination: &Destination) -> u32 {
 }
 
 impl Template {
-    pub fn new(destination: &Destination, headers: &Secret) -> Result<Self, String> {
+    pub fn new(destination: &Destination, headers: &Secret) -> Result<Self, Obstacle> {
         let idempotency = destination.idempotency.clone().unwrap_or_default();
-        let secret_headers = secret_headers(headers)?;
+        let secret_headers = secret_headers(headers).map_err(|problem| Cause::HeadersSecret.with(problem))?;
         let key_header = match &idempotency.header {
-            Some(name) if KEY_HEADER != **name => {
-                header_name(name, "").map_err(|problem| format!("cannot use idempotency.header: {problem}"))?
-            }
+            Some(name) if KEY_HEADER != **name => header_name(name, "")
+                .map_err(|problem| Cause::Settings.with(format!("cannot use idempotency.header: {problem}")))?,
             _ => KEY_HEADER,
         };
         if secret_headers.contains_key(&key_header) {
-            return Err(format!("cannot use the key {key_header} of the headersSecret: it is idempotency.header"));
+            let problem = format!("cannot use the key {key_header} of the headersSecret: it is idempotency.header");
+            return Err(Cause::HeadersSecret.with(problem));
         }
+        let base = Url::parse(&destination.url);
         Ok(Template {
-            base: Url::parse(&destination.url).map_err(|error| format!("the URL is invalid: {error}"))?,
+            base: base.map_err(|error| Cause::Settings.with(format!("the URL is invalid: {error}")))?,
             has_secrets: !secret_headers.is_empty() || destination.oauth.is_some(),
             secret_headers,
             key_header,
@@ -189,7 +191,8 @@ mod tests {
         let (key, request) =
             (DeliveryKey::new(Stream::default(), 7, None), HttpRequest::new("POST", "", headers, body.to_owned()));
         let message = Message::new("a".to_owned(), key, LogTime::default(), request);
-        let request = Template::new(&destination, &Secret::new())?.request(&message)?;
+        let template = Template::new(&destination, &Secret::new()).map_err(|obstacle| obstacle.detail)?;
+        let request = template.request(&message)?;
         let body = String::from_utf8(request.body().unwrap().as_bytes().unwrap().to_vec()).unwrap();
         assert_eq!(request.headers()[CONTENT_LENGTH], body.len().to_string());
         Ok((request.headers().clone(), body))

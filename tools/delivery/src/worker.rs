@@ -21,6 +21,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::endpoint::{Endpoint, policy};
 use crate::metrics::{CANNOT_FETCH, CANNOT_REPORT, Metrics, Series};
+use crate::obstacle::{Cause, Obstacle};
 use crate::secrets::Secrets;
 
 /// The pause after the service has failed a request.
@@ -74,7 +75,7 @@ enum Event {
     Fetched(Vec<(usize, Fetch)>, Result<Page, MachineError>),
     Attempted(usize, Box<Attempt>, Outcome, Duration),
     Reported(usize, Batch, Result<Replies, MachineError>),
-    Loaded(usize, Result<Secrets, String>, Result<Arc<Endpoint>, String>),
+    Loaded(usize, Result<Secrets, String>, Result<Arc<Endpoint>, Obstacle>),
 }
 
 impl Worker {
@@ -155,7 +156,10 @@ impl Worker {
             if known.as_ref() == Some(&secrets) {
                 return None;
             }
-            let endpoint = secrets.clone().and_then(|secrets| Endpoint::new(&destination, &secrets));
+            let endpoint = match &secrets {
+                Ok(secrets) => Endpoint::new(&destination, secrets),
+                Err(error) => Err(Cause::SecretUnreadable.with(error)),
+            };
             Some(Event::Loaded(index, secrets, endpoint.map(Arc::new)))
         };
         self.tasks.spawn(async move {
@@ -317,7 +321,11 @@ impl Worker {
             }
             Event::Attempted(index, attempt, outcome, took) => {
                 let id = attempt.message.key.id;
-                let verdict = self.routes[index].queue.finish(*attempt, outcome, now, rand::random());
+                let route = &mut self.routes[index];
+                let verdict = route.queue.finish(*attempt, outcome, now, rand::random());
+                if let Some(endpoint) = &route.endpoint {
+                    route.series.set_obstacle(endpoint.obstacle());
+                }
                 self.note(index, id, verdict, Some(took), now);
             }
             Event::Reported(index, batch, replies) => {
@@ -344,9 +352,10 @@ impl Worker {
                         format!("messages to {name} go to {url} with {}", headers.join(", "))
                     }
                     Ok(_) => format!("messages to {name} go to {url}"),
-                    Err(problem) => format!("messages to {name} wait: {problem}"),
+                    Err(obstacle) => format!("messages to {name} wait: {}", obstacle.detail),
                 };
                 (self.log)(&line);
+                route.series.set_obstacle(endpoint.as_ref().err().map(|obstacle| obstacle.cause));
                 route.series.usable.set(endpoint.is_ok().into());
                 route.endpoint = endpoint.ok();
                 self.load(index, Some(secrets));
