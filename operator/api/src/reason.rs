@@ -58,7 +58,10 @@ reasons! {
             => "Run `why` if this lasts. Do not drain a node meanwhile.",
         ReplicasNotReady: "Replicas are not ready, and no action of the operator would help."
             => "Run `why`.",
-        ReplicaLost: "Replicas are lost, and no quorum remains to replace them."
+        ReplicasNotConnected = 179: "Running replicas have [lacked a link](operator.md#links-between-replicas) to \
+                each other for 30 seconds."
+            => "Open the address and the port that the message names. Replace no replica unless it is faulty.",
+        ReplicaLost = 4: "Replicas are lost, and no quorum remains to replace them."
             => "Bring one back, [recover](../operations/recovery.md) from the others, or [restore a \
                 backup](../operations/backups.md#restore-a-service).",
     }
@@ -165,10 +168,11 @@ reasons! {
         SecretsForbidden: "The operator may not read Secrets in this namespace."
             => "Add the namespace to the chart's \
                 [`secretNamespaces`](chart.md#limit-access-to-secrets).",
-        CertificateInvalid: "A Secret or the trust bundle is missing, or holds no usable certificate."
-            => "Create or correct the Secret, the bundle, or the entry of `clientCertificates`.",
+        CertificateInvalid: "A Secret or the trust bundle is missing, or holds an expired or unusable certificate."
+            => "Create, renew or correct the Secret, the bundle, or the entry of `clientCertificates`.",
         CertificateExpiring: "A certificate in `spec.tls.secrets` is in the last tenth of its lifetime."
-            => "Renew your certificate. It is in the last tenth of its lifetime.",
+            => "Renew it where it was issued, such as [with `lockstep \
+                sites`](../operations/sites.md#renew-the-certificates).",
         CertificateRejected: "A replica cannot load its new certificate, or it and the operator reject each other."
             => "Wait two minutes if the Secrets have just changed. Otherwise read the pod's log.",
         TlsUnsupported: "The service requires TLS, but a pod has an image of release 0.1.0."
@@ -270,9 +274,12 @@ reasons! {
             => "Upgrade `spec.image` and bring all members up. The operator retries.",
         DeliveryPaused: "The service was restored, or an administrator has paused its delivery."
             => "Review the messages, and [resume](../operations/delivery.md#resume-after-a-restore).",
-        DestinationSecretUnusable: "A destination's Secret is missing, empty or not labelled, so its messages wait."
-            => "[Create and label it](../operations/delivery.md#add-a-destination).",
-        WorkerKeyRevoked: "A Byzantine service no longer accepts the key of its delivery worker."
+        DestinationSecretUnusable: "A destination's Secret is missing, empty, not labelled or invalid, or a token \
+                endpoint refuses it. The destination's messages wait."
+            => "Follow the message to [create, label](../operations/delivery.md#add-a-destination) or correct it.",
+        DestinationUnusable = 180: "The worker cannot use a destination's settings, or its TLS handshake fails."
+            => "Follow the message. The worker's log has the details.",
+        WorkerKeyRevoked = 88: "A Byzantine service no longer accepts the key of its delivery worker."
             => "[Replace the key](../operations/delivery.md#replace-the-workers-credentials).",
         WorkerDown: "The delivery worker's pod does not start, keeps exiting, or cannot reach the replicas."
             => "Fix the error in the message or in the pod's log. Kubernetes restarts the pod.",
@@ -303,7 +310,7 @@ reasons! {
         VotersShareSite: "One site holds more voters than the service can lose."
             => "Use three sites if the service must survive the loss of any one.",
         SitesAgree: "All sites that respond state the same service, sites and settings.",
-        SitesConnected: "All sites respond to the operator.",
+        SitesConnected: "All sites respond to the operator, and their replicas are connected.",
         WaitingForSites: "A step needs another site. The message names the site and the step.",
         SiteLeft: "The site has handed over its votes and deleted its volume claims. Its resource can be deleted.",
         DeliveredElsewhere: "Another site runs the delivery worker, and this one has what it needs to take over.",

@@ -69,10 +69,10 @@ fn permits_old_image(service: &Service, mode: &TlsMode) -> bool {
 
 /// Classifies a failure by its text. The result only selects a message for the status.
 pub fn classify(error: &str) -> Contact {
-    if lockstep_tls::is_certificate_refusal(error) {
-        Contact::Rejected
-    } else if error.contains("TLS") {
+    if error.contains("does not speak TLS") || error.contains("closed during the TLS handshake") {
         Contact::NoHandshake
+    } else if lockstep_tls::is_certificate_refusal(error) || error.contains("TLS handshake failed") {
+        Contact::Rejected
     } else {
         Contact::Unknown
     }

@@ -33,6 +33,7 @@ fn stalled(Draft { observed, list, .. }: &Draft<'_>) -> Option<Problem> {
         | Reason::DeliveryPaused
         | Reason::IssuerKeysStale
         | Reason::PruneFailed
+        | Reason::ReplicasNotConnected
         | Reason::StoreNearlyFull => false,
         reason => reason.remedy().is_some(),
     };

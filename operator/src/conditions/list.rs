@@ -44,6 +44,11 @@ impl<'a> List<'a> {
         self.set(type_, if holds { "True" } else { "False" }, reason, message);
     }
 
+    /// Sets a condition for which the operator has no evidence either way.
+    pub fn push_unknown(&mut self, type_: &str, reason: Reason, message: &str) {
+        self.set(type_, "Unknown", reason, message);
+    }
+
     /// Returns the reason and the message of a condition, if its status is `holds`.
     pub fn cause(&self, type_: &str, holds: bool) -> Option<Problem> {
         let is_true = |condition: &Condition| condition.status == "True";

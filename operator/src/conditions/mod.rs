@@ -8,6 +8,7 @@ mod deployment_tools;
 mod divergence;
 mod evidence;
 mod health;
+pub mod links;
 mod list;
 mod operation;
 mod problems;
@@ -54,7 +55,7 @@ pub const WEB_CONFIGURED: &str = "WebConfigured";
 pub const SPREAD: &str = "Spread";
 /// The condition that the leader runs in the preferred zone. Only services that prefer one have it.
 pub const LEADER_IN_PREFERRED_ZONE: &str = "LeaderInPreferredZone";
-/// The condition that all sites respond. Only a site has it.
+/// The condition that all sites respond, and their replicas are connected. Only a site has it.
 pub const SITES_CONNECTED: &str = "SitesConnected";
 /// The condition that they state the same service, sites and settings. Only a site has it.
 pub const SITES_AGREE: &str = "SitesAgree";
@@ -175,7 +176,7 @@ pub fn status(
     status.observed_generation = service.generation;
     status.replicas = count(observed.pods.len());
     status.ready_replicas = count(genesis.map_or(0, |genesis| observed.ready_here(genesis)));
-    status.voters = count(genesis.map_or(0, |genesis| observed.members(genesis).configuration.voters().len()));
+    status.voters = count(genesis.map_or(0, |genesis| known_voters(service, observed, genesis)));
     status.selector = Some(build::selector_text(&service.name));
     status.service_id = genesis.map(|genesis| genesis.service.to_string());
     status.genesis = genesis.map(write_genesis);
@@ -190,6 +191,9 @@ pub fn status(
         report.write(&mut draft);
     }
     if let Some(problem) = claims::other_class(service, observed) {
+        draft.problems.push(problem);
+    }
+    if let Some(problem) = links::problem(service, observed).filter(|_| !service.is_stopped()) {
         draft.problems.push(problem);
     }
     problems::add(&mut draft);
@@ -245,8 +249,8 @@ fn conditions(
 ) {
     let (voters, quorum) = match &service.recorded {
         Some(genesis) => {
-            let configuration = observed.members(genesis).configuration;
-            (configuration.voters().len(), configuration.quorum())
+            let voters = known_voters(service, observed, genesis);
+            (voters, genesis.fault_model.quorum(voters))
         }
         None => (service.replicas, service.quorum()),
     };
@@ -342,8 +346,16 @@ impl Summary<'_> {
         if voters == 1 {
             list.push(FAULT_TOLERANT, false, Reason::SingleReplica, "a single replica cannot tolerate a failure");
         } else if ready > quorum && !is_stalled {
-            let spare = ready - quorum;
-            list.push(FAULT_TOLERANT, true, Reason::SpareReplicas, &format!("{counted}; {spare} more may fail"));
+            match links::spare_voters(service, observed, quorum) {
+                Ok(spare) => {
+                    let message = format!("{counted}; {spare} more may fail");
+                    list.push(FAULT_TOLERANT, true, Reason::SpareReplicas, &message);
+                }
+                Err(Problem { reason, message }) => {
+                    let message = format!("{counted}, but the loss of one can stop the service: {message}");
+                    list.push(FAULT_TOLERANT, false, reason, &message);
+                }
+            }
         } else {
             list.push(FAULT_TOLERANT, false, Reason::NoSpareReplica, &format!("{counted}; none may fail"));
         }
@@ -434,6 +446,15 @@ fn is_bootstrapping(service: &Service, decision: &Decision, now: &Time) -> bool 
     let since = previous.condition(PROGRESSING).map(|condition| &condition.last_transition_time);
     let is_recent = since.is_none_or(|since| now.0.as_second() - since.0.as_second() <= BOOTSTRAP_SECONDS);
     was_bootstrapping && is_recent && matches!(decision, Decision::Act(_) | Decision::Wait(_))
+}
+
+/// Returns the number of voters. While the replicas report no membership, the status has a later one than the genesis.
+fn known_voters(service: &Service, observed: &Observed, genesis: &Genesis) -> usize {
+    let recorded = service.status.members.iter().filter(|member| !member.standby).count();
+    if recorded > 0 && !observed.members_are_known(genesis) {
+        return recorded;
+    }
+    observed.members(genesis).configuration.voters().len()
 }
 
 /// Returns `status.members`. While the replicas report no membership, the previous list stays.

@@ -20,6 +20,7 @@ fn is_unmet(problem: &Problem) -> bool {
         Reason::CertificateExpiring
             | Reason::CertificateRejected
             | Reason::ConflictingVotes
+            | Reason::ReplicasNotConnected
             | Reason::SiteUnreachable
             | Reason::MemberWithoutSite
     )

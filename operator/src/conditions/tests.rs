@@ -418,3 +418,21 @@ fn invalid_resource_keeps_its_genesis() {
     assert_eq!(summary(&status), "Ready=F Available=U FaultTolerant=U Progressing=F Degraded=T");
     assert_eq!(status.observed_generation, Some(2));
 }
+
+#[test]
+fn voters_stay_known_while_no_replica_responds() {
+    // A founder's genesis has one voter, and so has that of a service that was scaled up.
+    let mut service = Service { recorded: Some(genesis(1)), ..example() };
+    service.status = status(&service, &observed(3), &Decision::Converged, None, &[], &at(1));
+    let mut silent = observed(0);
+    for pod in silent.pods.values_mut() {
+        pod.replica = None;
+    }
+    for second in [2, 3] {
+        service.status = status(&service, &silent, &Decision::Wait(Wait::Kubernetes), None, &[], &at(second));
+        let condition = |type_| service.status.condition(type_).expect("a condition");
+        assert_eq!(service.status.voters, 3);
+        assert_eq!(condition(AVAILABLE).message, "0 of 3 replicas are ready; 2 are needed");
+        assert_eq!(condition(FAULT_TOLERANT).reason, "NoSpareReplica");
+    }
+}

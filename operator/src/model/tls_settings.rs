@@ -98,4 +98,14 @@ impl Settings {
         let clients = self.clients.iter().map(|client| &client.secret_name);
         [&self.replica_secret, &self.admin_secret].into_iter().chain(&self.delivery_secret).chain(clients)
     }
+
+    /// Returns the advice for a certificate that is due. `lockstep sites` is recognized by its name for the Secret.
+    pub fn renewal(&self) -> &'static str {
+        if self.replica_secret.ends_with(".site-replica") {
+            "renew it with lockstep sites and the same CA, and apply the Secrets at each site; see \
+             docs/operations/sites.md#renew-the-certificates"
+        } else {
+            "renew it"
+        }
+    }
 }

@@ -4,6 +4,7 @@
 //! the Secrets with certificates are cached, by [`tls`].
 
 pub mod byzantine;
+mod links;
 mod nodes;
 pub mod obstacles;
 mod sites;
@@ -43,6 +44,7 @@ pub async fn observe(context: &Context, service: &Service, state: &mut ServiceSt
         observed.admin_key = AdminKey::read(service, secret.as_deref());
         byzantine::examine(service, &mut observed, &mut state.epochs).await;
     }
+    observed.missing_links = links::observe(service, &observed, &mut state.links).await;
     Ok(observed)
 }
 
@@ -111,6 +113,7 @@ async fn as_reported(context: &Context, service: &Service, secrets: &mut tls::St
         admin_key: AdminKey::Missing,
         byzantine: None,
         sites: Default::default(),
+        missing_links: Default::default(),
         tls,
     })
 }

@@ -13,6 +13,9 @@ use crate::model::observed::tls::Contact;
 use crate::model::site::{Place, site_of};
 use crate::model::validate::Service;
 
+/// The words with which a failed handshake says that the other end's certificate has expired.
+const EXPIRED: &str = "it or an intermediate CA expired";
+
 /// Fills in `observed.sites`. The local replicas must have been `observed` before, as the
 /// [decisions](crate::decide::sites) rely on that order.
 pub async fn observe(service: &Service, observed: &mut Observed) {
@@ -63,6 +66,9 @@ pub async fn observe(service: &Service, observed: &mut Observed) {
             }
             Err(error) if classify(&error.to_string()) == Contact::Rejected => {
                 sites.rejected.insert(pod);
+                if error.to_string().contains(EXPIRED) {
+                    sites.expired.insert(pod);
+                }
             }
             Err(_) => {}
         }

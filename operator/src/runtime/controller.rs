@@ -244,10 +244,7 @@ fn delay(outcome: &Outcome, state: &mut ServiceState, poll: Duration, now: Insta
             jitter(growing_delay, random)
         }
     };
-    match state.features.recheck() {
-        Some(recheck) => Some(recheck.min(delay)),
-        None => Some(delay),
-    }
+    [Some(delay), state.features.recheck(), state.links.recheck()].into_iter().flatten().min()
 }
 
 /// Returns the delay until the effect of `action` can be observed.

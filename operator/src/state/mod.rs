@@ -1,6 +1,7 @@
 //! The state that the operator keeps in memory for one resource between reconciles.
 
 pub mod failure_detector;
+pub mod link_monitor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use crate::model::object::{HASH, ObjectKey, annotation};
 use crate::model::observed::Observed;
 use crate::model::validate::Validator;
 use crate::state::failure_detector::FailureDetector;
+use crate::state::link_monitor::LinkMonitor;
 
 /// The shortest interval between two prompts to create a missing pod.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -28,6 +30,8 @@ pub struct ServiceState {
     pub features: Features,
     /// The verified membership changes of a Byzantine service.
     pub epochs: Epochs,
+    /// The links between the replicas.
+    pub links: LinkMonitor,
     /// True if the last action failed to apply the client Service.
     pub client_service_failed: bool,
     detector: FailureDetector,

@@ -4,6 +4,8 @@
 //! [`worker`] with the URLs and the [`secrets`]. In a Byzantine service, the worker has a [`key`] of its own. Nothing
 //! here is part of the replicas' pod template, and nothing resumes a paused delivery.
 //!
+//! The condition Delivering follows the worker's own [`report`] on its destinations.
+//!
 //! Of several sites, only the primary declares and runs a worker. The others check that they could take over.
 //!
 //! A service without destinations causes no request. The condition Delivering outlives the last destination until the
@@ -11,6 +13,7 @@
 
 mod declaration;
 mod key;
+mod report;
 mod secrets;
 mod worker;
 
@@ -21,6 +24,7 @@ use lockstep_api::transition::{self, Transition};
 use lockstep_client::outbox::Destination;
 use serde_json::json;
 
+use crate::build::METRICS_PORT;
 use crate::cluster::admin::Admin;
 use crate::cluster::namespace::Cluster;
 use crate::conditions::{DELIVERING, Draft, READY, Report};
@@ -44,6 +48,7 @@ pub struct Delivery {
     /// The destinations that the service has last confirmed.
     declared: Vec<Destination>,
     last: Option<Check>,
+    reports: report::Reports,
 }
 
 /// A check, which holds for `interval` unless its `inputs` change.
@@ -61,16 +66,35 @@ struct Check {
 pub struct Progress {
     pub(super) obstacles: Vec<Problem>,
     pub(super) is_declared: bool,
-    /// The site that runs the worker, if it is another one.
-    pub(super) elsewhere: Option<String>,
+    pub(super) worker: WorkerState,
+}
+
+/// What the operator knows about the worker.
+#[derive(Clone, Debug)]
+pub enum WorkerState {
+    /// The obstacles include all that keeps it from delivering.
+    Known,
+    /// Its pod is ready, but the operator gets no report from it.
+    Silent,
+    /// The site with this name runs it.
+    Elsewhere(String),
 }
 
 impl Report for Progress {
     fn write(&self, Draft { list, .. }: &mut Draft<'_>) {
         let Some((first, others)) = self.obstacles.split_first() else {
-            return match &self.elsewhere {
-                Some(site) => list.push(DELIVERING, true, Reason::DeliveredElsewhere, &format!("site {site} delivers")),
-                None => list.push(DELIVERING, true, Reason::WorkerRunning, "the worker is running"),
+            return match &self.worker {
+                WorkerState::Known => list.push(DELIVERING, true, Reason::WorkerRunning, "the worker is running"),
+                WorkerState::Silent => {
+                    let message = format!(
+                        "the worker is running, but the operator cannot ask it about its destinations; let the \
+                         operator reach port {METRICS_PORT} of the worker's pod"
+                    );
+                    list.push_unknown(DELIVERING, Reason::WorkerRunning, &message);
+                }
+                WorkerState::Elsewhere(site) => {
+                    list.push(DELIVERING, true, Reason::DeliveredElsewhere, &format!("site {site} delivers"));
+                }
             };
         };
         list.push(DELIVERING, false, first.reason, &first.message);
@@ -129,11 +153,14 @@ impl Delivery {
         if let Err(obstacle) = self.declare(cluster, observed, is_restoring).await {
             obstacles.push(obstacle);
         }
+        let mut worker = elsewhere.clone().map_or(WorkerState::Known, WorkerState::Elsewhere);
         // The worker follows the spec also while the service is down.
         if service.recorded.is_some() && !is_restoring {
             let run_here = elsewhere.is_none();
-            if let Err(obstacle) = worker::reconcile(cluster, certificates, run_here, &mut obstacles).await {
-                obstacles.push(obstacle);
+            match worker::reconcile(cluster, certificates, run_here, &mut obstacles).await {
+                Ok(Some(running)) => worker = self.ask(service, &running, &mut obstacles, now).await,
+                Ok(None) => {}
+                Err(obstacle) => obstacles.push(obstacle),
             }
         }
         if let Some(obstacle) = withheld(service) {
@@ -150,9 +177,25 @@ impl Delivery {
             self.last = None;
             return None;
         }
-        let progress = Progress { obstacles, is_declared: self.is_declared(service), elsewhere };
+        let progress = Progress { obstacles, is_declared: self.is_declared(service), worker };
         self.last = Some(Check { time: now, interval, inputs, progress: progress.clone() });
         Some(progress)
+    }
+
+    /// Adds the destinations that a `running` worker cannot use to the `obstacles`.
+    async fn ask(
+        &mut self,
+        service: &Service,
+        running: &worker::Running,
+        obstacles: &mut Vec<Problem>,
+        now: Instant,
+    ) -> WorkerState {
+        let Some(address) = running.address else { return WorkerState::Silent };
+        let Some(unusable) = self.reports.fetch(service, address, now).await else { return WorkerState::Silent };
+        // The operator knows better why the worker lacks a Secret.
+        let unexplained = unusable.into_iter().filter(|found| !running.lacks_secret.contains(&found.destination));
+        obstacles.extend(unexplained.map(|found| found.problem));
+        WorkerState::Known
     }
 
     /// Brings the service's side in line with the spec. Fails unless the service then gives messages to the worker.

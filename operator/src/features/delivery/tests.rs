@@ -76,7 +76,7 @@ fn mounted(deployment: &Value) -> Vec<&str> {
 }
 
 fn status(obstacles: Vec<Problem>, is_declared: bool) -> Status {
-    let progress = Progress { obstacles, is_declared, elsewhere: None };
+    let progress = Progress { obstacles, is_declared, worker: WorkerState::Known };
     conditions::status(&sender(PAYMENTS), &observed(3), &Decision::Converged, None, &[&progress], &at(1))
 }
 
@@ -232,7 +232,7 @@ fn code_waits_if_its_destinations_do_not_fit_beside_those_of_the_active_code() {
     let many = |prefix: &str| String::from_iter((0..17).map(|it| format!("{{name: {prefix}{it}, url: 'http://a'}},")));
     let service = committed(&many("old"), &many("new"), OLD);
     assert!(service.destinations.len() == 17 && service.destinations[0].name == "old0");
-    assert!(!Delivery { declared: destinations(&service), last: None }.is_declared(&service));
+    assert!(!Delivery { declared: destinations(&service), ..Delivery::default() }.is_declared(&service));
     assert_eq!(withheld(&service).map(|it| it.reason), Some(Reason::DestinationsNotDeclared));
 }
 
@@ -264,4 +264,37 @@ async fn misnamed_certificate_keeps_the_worker_unless_a_secret_has_lost_its_labe
         let (api, _) = step(&service, &[running.clone(), secret(user)]).await;
         assert_eq!((sent(&api, "DELETE").is_some(), sent(&api, "PATCH")), (is_deleted, None));
     }
+}
+
+#[tokio::test]
+async fn emptied_secret_does_not_restart_the_worker() {
+    let service = sender("{name: a, url: 'https://a', headersSecret: own}");
+    let secret = |data| json!({"metadata": {"name": "own", "labels": {"allow.lockstep.dev/kv": "true"}}, "data": data});
+    let running = deployment(&service, &[secret(json!({"a": "YQ=="}))]).await;
+    let (api, obstacle) = step(&service, &[running, secret(json!({}))]).await;
+    assert_eq!((sent(&api, "PATCH"), obstacle.expect("one").reason), (None, Reason::DestinationSecretUnusable));
+}
+
+#[tokio::test]
+async fn delivering_follows_the_report_of_a_ready_worker() {
+    use crate::cluster::fake_server::{body, serve_with};
+    let service = sender("{name: a, url: 'https://a', headersSecret: own}");
+    let delivering = async |usable: Option<u8>, lacks_secret: &[&str]| {
+        let page = |usable| format!("lockstep_delivery_destination_usable{{destination=\"a\"}} {usable}\n");
+        let address = usable.map(page).map(|page| serve_with(None, move |_| body(page.clone())));
+        let running = worker::Running {
+            address: address.map(|address| address.parse().expect("an address")),
+            lacks_secret: lacks_secret.iter().map(|name| (*name).to_owned()).collect(),
+        };
+        let mut obstacles = Vec::new();
+        let worker = Delivery::default().ask(&service, &running, &mut obstacles, Instant::now()).await;
+        let progress = Progress { obstacles, is_declared: true, worker };
+        let status = conditions::status(&service, &observed(3), &Decision::Converged, None, &[&progress], &at(1));
+        conditions::links::tests::shown(&status, DELIVERING)
+    };
+    assert!(delivering(Some(1), &[]).await.starts_with("True WorkerRunning"));
+    let refused = delivering(Some(0), &[]).await;
+    assert!(refused.starts_with("False DestinationSecretUnusable") && refused.contains("Secret own"), "{refused}");
+    assert!(!delivering(Some(0), &["a"]).await.contains("Secret own"), "the operator has reported it");
+    assert!(delivering(None, &[]).await.starts_with("Unknown"));
 }

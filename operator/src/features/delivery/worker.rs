@@ -1,5 +1,6 @@
 //! The Deployment that runs `lockstep deliver`.
 
+use std::net::SocketAddr;
 use std::time::SystemTime;
 
 use k8s_openapi::api::apps::v1::Deployment;
@@ -40,24 +41,34 @@ struct Identity<'a> {
     key: Option<PublicKey>,
 }
 
+/// A worker whose pod is ready.
+pub struct Running {
+    /// The address of its metrics.
+    pub address: Option<SocketAddr>,
+    /// The destinations that the operator has found to lack a Secret.
+    pub lacks_secret: Vec<String>,
+}
+
 /// Returns the obstacle of a worker that will run soon.
 pub fn starting() -> Problem {
     waiting("the worker is starting")
 }
 
 /// Creates, updates or deletes the Deployment. Adds to the `obstacles` what the worker lacks, even if it does not
-/// `run_here`.
+/// `run_here`. Returns `None` if there is no ready worker, and no further obstacle.
 pub async fn reconcile(
     cluster: &Cluster<'_>,
     certificates: &tls::Secrets,
     run_here: bool,
     obstacles: &mut Vec<Problem>,
-) -> Result<(), Problem> {
+) -> Result<Option<Running>, Problem> {
     let service = cluster.service;
     let mut desired = None;
+    let mut lacks_secret = Vec::new();
     if !service.destinations.is_empty() && !service.is_stopped() {
-        let (secrets, unusable) = secrets::check(cluster).await?;
-        if let Some(problem) = unusable {
+        let secrets::Checked { mounted: secrets, waiting, problem } = secrets::check(cluster).await?;
+        lacks_secret = waiting;
+        if let Some(problem) = problem {
             obstacles.push(problem);
         }
         match identity(cluster, certificates).await {
@@ -78,15 +89,27 @@ pub async fn reconcile(
     }
 
     match WORKER.reconcile(cluster, desired, &report::now()).await? {
-        Health::Absent | Health::Running => Ok(()),
+        Health::Absent => Ok(None),
+        Health::Running => Ok(Some(Running { address: address(cluster).await?, lacks_secret })),
         Health::Starting => Err(starting()),
         // What keeps the service from answering is the better explanation.
-        Health::Down(cause) if cause == UNREADY && !obstacles.is_empty() => Ok(()),
+        Health::Down(cause) if cause == UNREADY && !obstacles.is_empty() => Ok(None),
         Health::Down(cause) => {
             let message = format!("the worker {} is down: {cause}", WORKER.name(service));
             Err(Problem { reason: Reason::WorkerDown, message })
         }
     }
+}
+
+/// Returns the address of the metrics in the worker's newest pod.
+async fn address(cluster: &Cluster<'_>) -> Result<Option<SocketAddr>, Problem> {
+    let selector =
+        format!("app.kubernetes.io/component={},{}={}", WORKER.component, WORKER.label, cluster.service.name);
+    let pods = cluster.pods(&selector).await?;
+    let mut running =
+        pods.into_iter().filter_map(|pod| pod.status).filter(|pod| pod.phase.as_deref() == Some("Running"));
+    let ip = running.next_back().and_then(|pod| pod.pod_ip);
+    Ok(ip.as_deref().and_then(super::report::address))
 }
 
 /// Returns the destinations' Secrets that a worker has.

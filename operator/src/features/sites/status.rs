@@ -1,6 +1,7 @@
-//! Shows the sites in `status.sites`, and in the conditions SitesConnected, SitesAgree and Spread.
+//! Shows the sites in `status.sites`, and in the conditions SitesConnected, SitesAgree and Spread. A founder is also
+//! not Ready until the others have joined.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::reason::Reason;
@@ -8,11 +9,13 @@ use lockstep_api::resource::SiteStatus;
 use lockstep_api::status::Member;
 use lockstep_client::ListedSite;
 use lockstep_client::proof::Signer;
+use lockstep_types::ReplicaId;
 
-use crate::conditions::{Draft, Report, SITES_AGREE, SITES_CONNECTED, SPREAD, count};
+use crate::conditions::{Draft, PROGRESSING, READY, Report, SITES_AGREE, SITES_CONNECTED, SPREAD, count, links};
 use crate::decide::{Decision, Wait, sites};
 use crate::model::admin_key::AdminKey;
 use crate::model::observed::OVERDUE_AFTER;
+use crate::model::observed::links::has_connected_quorum;
 use crate::model::problem::Problem;
 use crate::model::site::{Place, Site, site_of};
 
@@ -46,7 +49,8 @@ impl Report for Progress {
         if *draft.decision != Decision::Wait(Wait::Left) {
             self.connection(site, draft);
             self.agreement(site, draft);
-            spread(draft);
+            spread(site, draft);
+            formation(site, draft);
             if let Some(problem) = member_without_site(draft) {
                 draft.problems.push(problem);
             }
@@ -57,6 +61,14 @@ impl Report for Progress {
 impl Progress {
     /// Sets the condition SitesConnected.
     fn connection(&self, site: &Site, draft: &mut Draft<'_>) {
+        // The step for TLS reports the cause and its remedy.
+        if let Some(admin) = &draft.observed.tls.admin
+            && admin.current().certificate().check_time(SystemTime::from(self.now.0)).is_err()
+        {
+            let message = "the operator cannot call the other sites, because its certificate has expired";
+            return draft.list.push(SITES_CONNECTED, false, Reason::CertificateInvalid, message);
+        }
+
         // A site that is leaving and has no voters left is not needed any more.
         let is_missed = |site: &SiteStatus| !site.reachable && (site.voters > 0 || !site.leaving);
         let mut causes = Vec::new();
@@ -65,16 +77,29 @@ impl Progress {
                 continue;
             }
             let has_rejected = draft.observed.sites.rejected.iter().any(|pod| pod.is_at(key));
-            if has_rejected {
+            let has_expired = draft.observed.sites.expired.iter().any(|pod| pod.is_at(key));
+            if has_expired {
+                let remedy = draft.service.tls.renewal();
+                causes.push(format!("the certificate of site {name} has expired; {remedy}"));
+            } else if has_rejected {
                 causes.push(format!("site {name} and this one do not accept each other's certificates"));
             } else {
                 causes.push(format!("no replica of site {name} responds at {}", addresses.join(", ")));
             }
         }
-        if causes.is_empty() {
-            return draft.list.push(SITES_CONNECTED, true, Reason::SitesConnected, "all sites respond");
+
+        // Missing links make the service degraded by themselves.
+        let unlinked = links::between_sites(draft.service, draft.observed);
+        if !causes.is_empty() {
+            self.fail(draft, SITES_CONNECTED, Problem { reason: Reason::SiteUnreachable, message: causes.join("; ") });
+            if let Some(problem) = unlinked {
+                draft.list.amend(SITES_CONNECTED, None, &problem.message);
+            }
+        } else if let Some(Problem { reason, message }) = unlinked {
+            draft.list.push(SITES_CONNECTED, false, reason, &message);
+        } else {
+            draft.list.push(SITES_CONNECTED, true, Reason::SitesConnected, "all sites respond");
         }
-        self.fail(draft, SITES_CONNECTED, Problem { reason: Reason::SiteUnreachable, message: causes.join("; ") });
     }
 
     /// Sets the condition SitesAgree.
@@ -137,7 +162,9 @@ fn summaries(site: &Site, Draft { service, observed, status, .. }: &Draft<'_>) -
 }
 
 /// Sets the condition Spread, unless the service tolerates no failure wherever it runs.
-fn spread(Draft { service, status, list, .. }: &mut Draft<'_>) {
+fn spread(site: &Site, draft: &mut Draft<'_>) {
+    let indispensable = indispensable_site(site, draft);
+    let Draft { service, status, list, .. } = draft;
     let voters = status.members.iter().filter(|member| !member.standby).count();
     let spare = count(voters.saturating_sub(service.fault_model.quorum(voters)));
     if spare == 0 {
@@ -149,7 +176,60 @@ fn spread(Draft { service, status, list, .. }: &mut Draft<'_>) {
                 format!("site {name} holds {held} of the {voters} voters, but the service can lose only {spare}");
             list.push(SPREAD, false, Reason::VotersShareSite, &message);
         }
-        None => list.push(SPREAD, true, Reason::VotersSpread, "the service can lose any one site"),
+        None => match indispensable {
+            Some(name) => {
+                let message = format!("the service cannot lose site {name}, because the others are not all connected");
+                list.push(SPREAD, false, Reason::ReplicasNotConnected, &message);
+            }
+            None => list.push(SPREAD, true, Reason::VotersSpread, "the service can lose any one site"),
+        },
+    }
+}
+
+/// Returns the first site without which the voters have no connected quorum, if links are missing.
+fn indispensable_site<'a>(site: &'a Site, Draft { service, observed, status, .. }: &Draft<'_>) -> Option<&'a str> {
+    let missing = &observed.missing_links.lasting;
+    if missing.is_empty() {
+        return None;
+    }
+    let voters = || status.members.iter().filter(|member| !member.standby);
+    let quorum = service.fault_model.quorum(voters().count());
+    let is_indispensable = |name: &&str| {
+        let others = voters().filter(|voter| home(site, voter) != Some(*name));
+        let others: Vec<ReplicaId> = others.filter_map(|voter| ReplicaId::parse(&voter.replica_id)).collect();
+        !has_connected_quorum(&others, quorum, missing)
+    };
+    site.sites.iter().map(|listed| listed.name.as_str()).find(is_indispensable)
+}
+
+/// Withdraws Ready while the service has too few voters to tolerate a failure, only because other sites have not
+/// joined. A service that tolerates one stays ready while it gains a site.
+fn formation(site: &Site, Draft { service, observed, status, list, .. }: &mut Draft<'_>) {
+    let mut wanted_in_all = 0;
+    let mut awaited = Vec::new();
+    for ((_, key), summary) in site.all().zip(&status.sites) {
+        // SitesConnected reports a site that does not respond.
+        let Some(wanted) = sites::wanted(service, observed, key) else { return };
+        wanted_in_all += wanted;
+        if summary.voters < count(wanted) {
+            awaited.push(summary.name.as_str());
+        }
+    }
+
+    let model = service.fault_model;
+    let voters = status.members.iter().filter(|member| !member.standby).count();
+    // The sum is not a valid size while a move waits for its hand-over.
+    let should_tolerate = model.sizes().contains(&wanted_in_all) && model.tolerated(wanted_in_all) > 0;
+    if !should_tolerate || model.tolerated(voters) > 0 || !list.holds(READY) {
+        return;
+    }
+    let message = format!(
+        "the service has {voters} of its {wanted_in_all} voters; waiting for site {} to join",
+        awaited.join(", ")
+    );
+    list.push(READY, false, Reason::WaitingForSites, &message);
+    if !list.holds(PROGRESSING) {
+        list.push(PROGRESSING, true, Reason::WaitingForSites, &message);
     }
 }
 

@@ -1,12 +1,16 @@
 //! Tests of a site's objects and status.
 
 use lockstep_api::resource::Status;
+use lockstep_client::SiteStatement;
+use lockstep_types::{Change, NotReadyCode};
 use serde_json::json;
 
 use super::*;
 use crate::build;
+use crate::conditions::links::tests::{lasting, shown};
 use crate::conditions::tests::{at, observed};
-use crate::conditions::{self, DEGRADED, READY, SITES_CONNECTED, SPREAD};
+use crate::conditions::{self, DEGRADED, FAULT_TOLERANT, PROGRESSING, READY, SITES_CONNECTED, SPREAD};
+use crate::model::observed::Members;
 use crate::model::observed::tls::{Contact, PodTls, TlsMode};
 use crate::model::site::RemotePod;
 use crate::model::validate::Service;
@@ -82,4 +86,90 @@ fn unreachable_site_leaves_this_one_ready_and_degrades_it_after_a_minute() {
     let progress = Progress { failure: None, now: at(80), recheck: STEADY };
     let status = conditions::status(&service, &observed, &Decision::Converged, None, &[&progress], &at(80));
     assert!(status.condition(DEGRADED).unwrap().message.contains("kubectl lockstep members remove r3 -s kv -n apps"));
+}
+
+/// Returns three sites that agree and each ask for one voter, as site a sees them.
+fn agreeing(service: &Service) -> Observed {
+    let site = service.site.as_ref().unwrap();
+    let mut observed = observed(3);
+    for (ordinal, pod, name) in [(1, B, "b"), (2, C, "c")] {
+        let replica = observed.pods.remove(&ordinal).unwrap().replica.unwrap();
+        observed.sites.replicas.insert(pod, replica);
+        let statement = SiteStatement {
+            name: name.into(),
+            voters: 1,
+            sites: site.sites.clone(),
+            settings: site.settings.clone(),
+            ..Default::default()
+        };
+        observed.sites.statements.insert(Place::Remote(pod), statement);
+    }
+    observed
+}
+
+fn status_at(service: &Service, observed: &Observed, second: i64) -> Status {
+    let progress = Progress { failure: None, now: at(second), recheck: STEADY };
+    conditions::status(service, observed, &Decision::Converged, None, &[&progress], &at(second))
+}
+
+#[test]
+fn missing_link_between_two_other_sites_is_reported_with_its_address() {
+    let service = site_a("");
+    let observed = Observed { missing_links: lasting(&[(2, 3), (3, 2)]), ..agreeing(&service) };
+    let status = status_at(&service, &observed, 0);
+    let links = "b/kv-0 is not connected to c/kv-0 at [fd00::1]:7401, c/kv-0 is not connected to b/kv-0 at \
+                 b0.example:7401;";
+    for (type_, holds) in [(SITES_CONNECTED, "False"), (FAULT_TOLERANT, "False"), (DEGRADED, "True")] {
+        let shown = shown(&status, type_);
+        assert!(shown.starts_with(&format!("{holds} ReplicasNotConnected")) && shown.contains(links), "{shown}");
+    }
+    assert!(shown(&status, SPREAD).starts_with("False ReplicasNotConnected: the service cannot lose site a"));
+    assert!(shown(&status, READY).starts_with("True"));
+}
+
+#[test]
+fn founder_is_not_ready_while_the_other_sites_cannot_join() {
+    let service = Service { recorded: Some(genesis(1)), ..site_a("") };
+    let mut observed = agreeing(&service);
+    let mut configuration = genesis(1).configuration();
+    for replica in observed.sites.replicas.values_mut() {
+        configuration = configuration.apply(&Change::AddStandby { replica: replica.id }).unwrap();
+        replica.members = Some(Members { configuration: genesis(1).configuration(), settled: true });
+        replica.not_ready = Some(NotReadyCode::Joining);
+    }
+    let founder = observed.pods.get_mut(&0).unwrap().replica.as_mut().unwrap();
+    founder.members = Some(Members { configuration, settled: true });
+
+    let status = status_at(&service, &observed, 0);
+    let waiting = "WaitingForSites: the service has 1 of its 3 voters; waiting for site b, c to join";
+    assert_eq!(shown(&status, READY), format!("False {waiting}"));
+    assert_eq!(shown(&status, PROGRESSING), format!("True {waiting}"));
+
+    observed.missing_links = lasting(&[(2, 1)]);
+    let status = status_at(&service, &observed, 0);
+    for type_ in [READY, SITES_CONNECTED, DEGRADED] {
+        let shown = shown(&status, type_);
+        assert!(shown.contains("b/kv-0 is not connected to kv-0 at a0.example:30401"), "{shown}");
+    }
+
+    // Two voters are not a size, so the service is not about to grow.
+    observed.sites.statements.get_mut(&Place::Remote(C)).unwrap().voters = 0;
+    assert!(shown(&status_at(&service, &observed, 0), READY).starts_with("True"));
+}
+
+#[test]
+fn expired_certificate_is_not_taken_for_a_silent_site() {
+    let service = site_a("");
+    let mut observed = agreeing(&service);
+    observed.sites.replicas.remove(&C);
+    observed.sites.rejected.insert(C);
+    observed.sites.expired.insert(C);
+    let remote = shown(&status_at(&service, &observed, 0), SITES_CONNECTED);
+    assert!(remote.contains("the certificate of site c has expired; renew it"), "{remote}");
+
+    let admin = crate::features::tls::fixtures::admin();
+    let expiry = admin.current().certificate().not_after.duration_since(std::time::UNIX_EPOCH).unwrap();
+    observed.tls.admin = Some(admin);
+    let own = shown(&status_at(&service, &observed, expiry.as_secs() as i64 + 1), SITES_CONNECTED);
+    assert!(own.starts_with("False CertificateInvalid") && own.ends_with("its certificate has expired"), "{own}");
 }

@@ -57,7 +57,7 @@ impl World {
             decision: Decision::Converged,
             failure: None,
             code: code::Progress::Active,
-            delivery: delivery::Progress { obstacles: vec![], is_declared: true, elsewhere: None },
+            delivery: delivery::Progress { obstacles: vec![], is_declared: true, worker: delivery::WorkerState::Known },
             backups: Reason::BackupVerified,
             restore: None,
             problem: None,

@@ -123,6 +123,7 @@ fn bundle_note(bundle: Option<&TrustBundle>) -> String {
 
 /// Does what [`Holder::usable`] does, with an error for the status.
 fn holder(
+    service: &Service,
     secrets: &Secrets,
     name: &str,
     bundle: Option<&TrustBundle>,
@@ -130,11 +131,8 @@ fn holder(
     now: SystemTime,
 ) -> Result<Holder, Unusable> {
     Holder::usable(secrets, name, bundle, identity, now).map_err(|cause| {
-        invalid(format!(
-            "Secret {name} is not usable{}: {}; see docs/reference/tls.md",
-            bundle_note(bundle),
-            quoted(&cause)
-        ))
+        let remedy = if has_expired(secrets, name, now) { service.tls.renewal() } else { "see docs/reference/tls.md" };
+        invalid(format!("Secret {name} is not usable{}: {}; {remedy}", bundle_note(bundle), quoted(&cause)))
     })
 }
 
@@ -156,13 +154,20 @@ fn check_mutual_trust(
 /// Checks that a replica can start with the replicas' Secret.
 pub fn replica(service: &Service, secrets: &Secrets, now: SystemTime) -> Result<Holder, Unusable> {
     let settings = &service.tls;
-    holder(secrets, &settings.replica_secret, settings.trust_bundle.as_ref(), &settings.replica_identity(), now)
+    holder(
+        service,
+        secrets,
+        &settings.replica_secret,
+        settings.trust_bundle.as_ref(),
+        &settings.replica_identity(),
+        now,
+    )
 }
 
 /// Checks that the admin's Secret has an admin certificate of this service.
 pub fn admin(service: &Service, secrets: &Secrets, now: SystemTime) -> Result<Holder, Unusable> {
     let settings = &service.tls;
-    holder(secrets, &settings.admin_secret, settings.trust_bundle.as_ref(), &settings.admin_identity(), now)
+    holder(service, secrets, &settings.admin_secret, settings.trust_bundle.as_ref(), &settings.admin_identity(), now)
 }
 
 /// Checks the delivery worker's certificate, and returns the name of its Secret.
@@ -170,7 +175,7 @@ pub fn worker_certificate<'a>(service: &'a Service, secrets: &Secrets, now: Syst
     let Some(name) = &service.tls.delivery_secret else {
         return Err(invalid("the delivery worker needs a certificate; set spec.tls.secrets.delivery".into()).problem);
     };
-    let worker = holder(secrets, name, bundle_in_use(service), &service.tls.delivery_identity(), now);
+    let worker = holder(service, secrets, name, bundle_in_use(service), &service.tls.delivery_identity(), now);
     let worker = worker.map_err(|unusable| unusable.problem)?;
     if worker.material.certificate().common_name != DELIVERY_WORKER {
         let message = format!("the certificate in Secret {name} needs the common name {DELIVERY_WORKER}");
@@ -207,7 +212,7 @@ pub fn secrets(service: &Service, seen: &Seen, secrets: &Secrets, now: SystemTim
     // A bundle counts only once it has been rolled out.
     let is_rolled_out = |bundle: &&TrustBundle| running.iter().all(|mode| mode.trust_bundle.as_ref() == Some(*bundle));
     let former_bundle = bundle_in_use(service).filter(is_rolled_out);
-    let Ok(former) = holder(secrets, former_name, former_bundle, &identity, now) else { return Ok(()) };
+    let Ok(former) = holder(service, secrets, former_name, former_bundle, &identity, now) else { return Ok(()) };
     let is_compatible =
         former.can_call(&replica, now).is_ok() && former.trusts(&admin, now) && admin.trusts(&former, now);
     if !is_compatible {
@@ -241,6 +246,11 @@ fn certificate(secrets: &Secrets, name: &str) -> Option<CertificateInfo> {
     chain.into_iter().next()
 }
 
+/// Returns true if the certificate in the Secret `name` has expired.
+pub fn has_expired(secrets: &Secrets, name: &str, now: SystemTime) -> bool {
+    certificate(secrets, name).is_some_and(|certificate| now > certificate.not_after)
+}
+
 /// Returns the time at which the first of the service's certificates expires.
 pub fn first_expiry(service: &Service, secrets: &Secrets) -> Option<SystemTime> {
     let certificates = service.tls.holder_secrets().filter_map(|name| certificate(secrets, name));
@@ -259,6 +269,7 @@ pub fn expiring(service: &Service, secrets: &Secrets, now: SystemTime) -> Option
         certificate(secrets, name).is_some_and(|found| found.check_time(now).is_ok() && is_expiring(&found, now))
     };
     let name = service.tls.holder_secrets().find(is_due)?;
-    let message = format!("the certificate in Secret {name} is in the last tenth of its lifetime; renew it");
+    let message =
+        format!("the certificate in Secret {name} is in the last tenth of its lifetime; {}", service.tls.renewal());
     Some(Problem { reason: Reason::CertificateExpiring, message })
 }

@@ -2,10 +2,13 @@
 
 use std::time::SystemTime;
 
+use lockstep_tls::Certificates;
+
+use super::check::Holder;
 use super::plan::plan;
 use super::store::{Secrets, written};
 use crate::model::validate::Service;
-use crate::model::validate::tests::service;
+use crate::model::validate::tests::{example, service};
 
 /// Returns the example with this value of `spec.tls`.
 pub fn with_tls(field: &str) -> Service {
@@ -29,4 +32,10 @@ pub fn issued(service: &Service, now: SystemTime) -> Secrets {
     let mut secrets = Secrets::new();
     while write_one(service, &mut secrets, &[], now).is_some() {}
     secrets
+}
+
+/// Returns a new admin certificate of the example.
+pub fn admin() -> Certificates {
+    let holder = Holder::read(&issued(&example(), SystemTime::now())["kv.lockstep-admin"]).expect("usable files");
+    Certificates::from_pem(holder.pem).expect("a valid certificate")
 }

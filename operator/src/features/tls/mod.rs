@@ -157,7 +157,11 @@ fn assess(service: &Service, observed: &Observed, secrets: &Secrets, plan: Plan,
     if let Some(problem) = check::expiring(service, secrets, now) {
         problems.push(problem);
     }
-    problems.extend(rejections(service, observed));
+    // An expired certificate fails every handshake and every reload, which then says nothing more about a pod.
+    let used_for_calls = [&service.tls.replica_secret, &service.tls.admin_secret];
+    if !used_for_calls.into_iter().any(|name| check::has_expired(secrets, name, now)) {
+        problems.extend(rejections(service, observed));
+    }
 
     // A restart is at risk only if the template mounts the very Secret that has failed its check.
     let mounts_spec_secret = mode

@@ -5,13 +5,13 @@ use std::time::Duration;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use lockstep_api::resource::{BundleKind, TrustBundle};
-use lockstep_tls::{Certificates, HANDSHAKE_BYTE};
+use lockstep_tls::HANDSHAKE_BYTE;
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
 use super::check::Holder;
-use super::fixtures::{issued, with_tls};
+use super::fixtures::{admin, issued, with_tls};
 use super::*;
 use crate::cluster::fake_api::{FakeApi, Reply};
 use crate::cluster::link::contact_pods;
@@ -352,11 +352,6 @@ fn unsupported_certificate_is_reported_with_its_cause() {
     assert!(refusal(&step).contains("ECDSA with SHA-512, which is not supported; have it"), "{}", refusal(&step));
 }
 
-fn admin() -> Certificates {
-    let holder = Holder::read(&issued(&example(), SystemTime::now())["kv.lockstep-admin"]).expect("usable files");
-    Certificates::from_pem(holder.pem).expect("a valid certificate")
-}
-
 #[test]
 fn pod_with_certificates_is_never_called_with_the_token() {
     let link = |contact, admin| {
@@ -406,4 +401,45 @@ fn verification_holds_until_a_renewal_or_a_change() {
     assert!(verified.plan(&with_tls("{caGeneration: 7}"), &seen, &[], now).is_none());
     assert!(verified.plan(&service, &Seen::default(), &[], now).is_none());
     assert!(verified.plan(&service, &seen, &[Loaded::default()], now).is_none());
+}
+
+/// Returns a service with these Secrets, which were issued at `now`, and a time just after their expiry.
+fn named_secrets(replica: &str, admin: &str, now: SystemTime) -> (Service, Secrets, SystemTime) {
+    let service = with_tls(&format!("{{secrets: {{replica: {replica}, admin: {admin}}}}}"));
+    let own = own_secrets(now);
+    let secrets = Secrets::from([(replica.into(), own["own"].clone()), (admin.into(), own["own-admin"].clone())]);
+    let expiry = check::first_expiry(&service, &secrets).expect("certificates");
+    (service, secrets, expiry + Duration::from_secs(1))
+}
+
+#[test]
+fn expiry_is_blamed_on_the_certificate_and_has_the_remedy_of_its_issuer() {
+    for (replica, admin, is_from_sites) in [("own", "own-admin", false), ("kv.site-replica", "kv.site-admin", true)] {
+        let (service, secrets, expired) = named_secrets(replica, admin, SystemTime::now());
+        for contact in [Contact::NoHandshake, Contact::Rejected] {
+            let pods = crate::conditions::tests::observed(0).pods;
+            let observed = Observed { pods, ..running(3, mode(true, true), contact) };
+            let step = assess(&service, &observed, &secrets, Plan::default(), expired);
+            let message = refusal(&step);
+            assert_eq!(step.problems, []);
+            assert!(message.contains("certificate expired") && message.contains("renew it"), "{message}");
+            assert_eq!(message.contains("lockstep sites"), is_from_sites, "{message}");
+        }
+        let warning = check::expiring(&service, &secrets, expired - Duration::from_secs(60)).expect("a warning");
+        assert_eq!(warning.message.contains("lockstep sites"), is_from_sites, "{warning:?}");
+    }
+}
+
+#[test]
+fn failed_handshake_suggests_an_old_image_only_if_the_replica_has_ended_it() {
+    use crate::cluster::link::classify;
+    for (error, expected) in [
+        ("TLS handshake failed: the replica does not speak TLS", Contact::NoHandshake),
+        ("the connection closed during the TLS handshake", Contact::NoHandshake),
+        ("TLS handshake failed: the certificate expired at 2027-01-05T15:00:00Z", Contact::Rejected),
+        ("TLS handshake failed: the other end aborted the TLS handshake: AccessDenied", Contact::Rejected),
+        ("no answer to the TLS handshake within 5s", Contact::Unknown),
+    ] {
+        assert_eq!(classify(error), expected, "{error}");
+    }
 }

@@ -4,6 +4,7 @@
 //! plain data, so tests can construct any situation without a cluster.
 
 mod details;
+pub mod links;
 pub mod proven;
 pub mod sites;
 pub mod tls;
@@ -66,6 +67,8 @@ pub struct Observed {
     pub tls: tls::Seen,
     /// The replicas of other sites, and what all sites state.
     pub sites: sites::Sites,
+    /// The links that running members lack.
+    pub missing_links: links::MissingLinks,
     /// The sources of the fields above.
     pub details: Details,
 }

@@ -18,6 +18,8 @@ pub struct Sites {
     pub addresses: BTreeMap<RemotePod, String>,
     /// The pods at which TLS failed because of a certificate.
     pub rejected: BTreeSet<RemotePod>,
+    /// Those of them whose own certificates have expired.
+    pub expired: BTreeSet<RemotePod>,
     /// The statements of the local and remote replicas that can hold one, even if it is still empty. The local ones
     /// were read first.
     pub statements: BTreeMap<Place, SiteStatement>,
