@@ -11,6 +11,7 @@
 //! | [`local`] | the files of a service that `lockstep dev` runs |
 //! | [`replicas`] | findings from the replicas' statuses |
 //! | [`replacing`] | findings about unreachable members and their replacements |
+//! | [`sites`] | findings about members that run at another site, but are not connected to this one |
 //! | [`byzantine`] | findings about evidence |
 //! | [`resources`] | findings about disks, connections, corruption and the quota |
 //! | [`tls`] | findings about certificates and plaintext |
@@ -30,6 +31,7 @@ mod replacing;
 mod replicas;
 mod resources;
 mod rollback;
+mod sites;
 mod tls;
 
 use crate::view::Row;

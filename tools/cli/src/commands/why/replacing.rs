@@ -12,6 +12,7 @@ use lockstep_types::{ReplicaId, Slot};
 
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
+use super::sites::{link_advice, runs_elsewhere};
 use crate::local::replacement::{Replacement, removal};
 use crate::view::{Row, availability, is_voter, sites};
 
@@ -154,6 +155,10 @@ impl<'a> Replacements<'a> {
         // A local pod has no site in its name.
         let is_local_pod = self.context.has_operator && !about.contains('/');
         if !is_local_pod && let Some(site) = sites::site_of(self.rows, replica) {
+            if runs_elsewhere(self.rows, replica) {
+                let message = format!("{role} {slot} at site {site} is running, but this site is not connected to it");
+                return problem(message, &link_advice(self.rows, replica));
+            }
             let next = format!(
                 "check site {site} and the network to it; its own operator repairs it; if the site will not return, see \
                  docs/operations/sites.md#replace-a-lost-site"

@@ -10,7 +10,7 @@ use lockstep_types::Configuration;
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
 use super::redundancy::Redundancy;
-use super::{byzantine, machine, replacing, resources, rollback, tls};
+use super::{byzantine, machine, replacing, resources, rollback, sites, tls};
 use crate::view::replica_messages::{describe_storage_error, is_disk_full, is_log_recovery};
 use crate::view::{self, Row, agreement, availability, is_voter};
 
@@ -88,7 +88,11 @@ fn check_service(
     let reachable_voters = reachable.iter().filter(|(_, status)| votes(status)).count();
     let voters = configuration.voters().len();
     let quorum = configuration.quorum();
-    if reachable_voters < quorum {
+    if reachable_voters < quorum
+        && let Some(finding) = sites::cut_off(rows, configuration, reachable_voters, context)
+    {
+        found.push(finding);
+    } else if reachable_voters < quorum {
         let message = format!(
             "{reachable_voters} of {voters} voters reachable, but a quorum is {quorum}; reads and writes are blocked"
         );

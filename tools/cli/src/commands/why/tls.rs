@@ -9,6 +9,10 @@ use super::finding::{Finding, Reason, Severity};
 use crate::commands::status::tls::{self, Expiry};
 use crate::view::Row;
 
+/// The advice for a certificate that no operator renews.
+const RENEW: &str = "renew the certificates where they were issued, such as with `lockstep sites` and the same CA, and \
+                     apply the Secrets at each site";
+
 /// Returns the findings about the replicas' certificates and ports.
 pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
     let now = SystemTime::now();
@@ -19,7 +23,7 @@ pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
         if let Some(finding) = reload(tls, &name, context) {
             found.push(finding);
         }
-        if let Some(finding) = expiry(tls, now, &name, context) {
+        if let Some(finding) = expiry(tls, now, &name, row.site.is_some(), context) {
             found.push(finding);
         }
     }
@@ -33,6 +37,7 @@ pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
 pub fn refusal(rows: &[Row], context: &Context) -> Option<Finding> {
     let cause = rows.iter().filter(|row| row.is_tls_failure).find_map(|row| row.response.as_ref().err())?;
     let next = match context.has_operator {
+        true if cause.contains("expired") => RENEW,
         true => "check --tls if you passed it; otherwise check status.tls and the Secrets that the resource names",
         false => "check --tls (LOCKSTEP_TLS), and the replicas' --tls-dir",
     };
@@ -50,9 +55,11 @@ fn reload(tls: &TlsStatus, name: &str, context: &Context) -> Option<Finding> {
     Some(Finding::new(Severity::Wrong, Reason::CertificateNotLoaded, name, message, next))
 }
 
-fn expiry(tls: &TlsStatus, now: SystemTime, name: &str, context: &Context) -> Option<Finding> {
+fn expiry(tls: &TlsStatus, now: SystemTime, name: &str, is_site: bool, context: &Context) -> Option<Finding> {
     let (expiry, message) = tls::expiry(tls, now)?;
     let (severity, next) = match (context.has_operator, expiry) {
+        (_, Expiry::Past) if is_site => (Severity::Wrong, RENEW),
+        (true, Expiry::Soon) if is_site => (Severity::Note, RENEW),
         // A certificate with a short lifetime always expires soon, and its renewal is automatic.
         (true, Expiry::Soon) => (Severity::Note, "check that the operator, or the issuer of your Secrets, renews it"),
         (true, Expiry::Past) => (Severity::Wrong, "check that the operator, or the issuer of your Secrets, is running"),
@@ -92,6 +99,19 @@ mod tests {
         first(&diagnose(true, 6, |_| {}), Severity::Note, Reason::CertificateExpiring);
         first(&diagnose(false, 6, |_| {}), Severity::Wrong, Reason::CertificateExpiring);
         first(&diagnose(true, 0, |tls| tls.not_after -= 60), Severity::Wrong, Reason::CertificateExpiring);
+    }
+
+    #[test]
+    fn site_is_told_how_to_renew_before_and_after_the_expiry() {
+        let not_after = SystemTime::UNIX_EPOCH.elapsed().expect("a clock after 1970").as_secs() + 86_400;
+        let tls = TlsStatus { clients_required: true, not_after, ..TlsStatus::default() };
+        let rows =
+            [1, 2, 3].map(|slot| Row { tls: Some(tls.clone()), site: Some(Default::default()), ..replica(slot) });
+        assert_eq!(first(&of_replicas(&rows, &context(true)), Severity::Note, Reason::CertificateExpiring).next, RENEW);
+
+        let response = Err("TLS handshake failed: the certificate expired at 2027-01-05T15:00:00Z".to_owned());
+        let rows = [Row { is_tls_failure: true, response, ..replica(1) }];
+        assert_eq!(first(&of_replicas(&rows, &context(true)), Severity::Down, Reason::TlsFailed).next, RENEW);
     }
 
     #[test]

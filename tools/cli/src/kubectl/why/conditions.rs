@@ -33,9 +33,21 @@ pub fn findings(state: &ClusterState, context: &Context, has_problem: bool) -> V
     }
 
     for type_ in ["SitesConnected", "SitesAgree"] {
-        if let Some(sites) = if_false(type_) {
+        // The finding for Degraded already names the missing links.
+        if let Some(sites) = if_false(type_)
+            && degraded(state, "ReplicasNotConnected").is_none_or(|_| sites.reason != "ReplicasNotConnected")
+        {
             found.push(warned(Severity::Wrong, &sites.message, "see docs/reference/troubleshooting.md#sites"));
         }
+    }
+
+    // The replicas themselves report a pause.
+    if let Some(delivering) = status.condition("Delivering")
+        && delivering.status != "True"
+        && !["WaitingToDeliver", "DeliveryPaused"].contains(&delivering.reason.as_str())
+    {
+        let severity = if delivering.status == "False" { Severity::Wrong } else { Severity::Note };
+        found.push(warned(severity, &delivering.message, "see docs/reference/troubleshooting.md#delivery-of-messages"));
     }
 
     let waiting_reasons = ["NoBackup", "WaitingForArchive"];

@@ -132,3 +132,16 @@ fn poor_placement_is_a_note() {
     assert_eq!(reasons(&diagnosis), [Reason::Warned]);
     assert_eq!(first(&diagnosis, Severity::Note, Reason::Warned).message, "zone a holds two voters");
 }
+
+#[test]
+fn missing_link_and_unusable_destination_are_each_reported_once() {
+    let link = "b/kv-0 is not connected to c/kv-0 at c.example:7401";
+    let secret = "the messages to pay wait";
+    let state = without_pods(&[
+        condition("Degraded", "True", "ReplicasNotConnected", link),
+        condition("SitesConnected", "False", "ReplicasNotConnected", link),
+        condition("Delivering", "False", "DestinationSecretUnusable", secret),
+    ]);
+    let text = on_cluster(&state, &[]).text();
+    assert_eq!([link, secret].map(|message| text.matches(message).count()), [1, 1], "{text}");
+}
