@@ -1,4 +1,5 @@
-//! Runs `lockstep recover --inspect` in one pod for each volume of a service.
+//! Runs `lockstep recover --inspect` in one pod for each volume of a service. The [`survey`](super::survey) of
+//! other sites runs in the same kind of pod.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +13,35 @@ use lockstep_backup::recover::{Inspection, VolumeReport};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{POLL_INTERVAL, RecoverArgs, voters};
+use super::{POLL_INTERVAL, RecoverArgs, local_voters};
 use crate::CliError;
 use crate::kubectl::k8s::access::{Access, refused};
 use crate::kubectl::k8s::gather::{self, REPLICA};
 
 /// The name of the container, and the value of the component label.
-const INSPECTION: &str = "inspection";
+pub const INSPECTION: &str = "inspection";
 /// The time after which Kubernetes ends a pod, even if the plugin is gone.
 const DEADLINE_SECONDS: i64 = 3600;
+
+/// What a pod does.
+pub struct Task<'a> {
+    /// The part of the pod's name that says what it inspects.
+    pub subject: String,
+    /// The arguments of `lockstep`.
+    pub arguments: &'a [&'a str],
+    /// The source of the volume that the pod reads at `/volume`.
+    pub volume: Value,
+    /// The node on which the pod must run, if any.
+    pub node: Option<String>,
+}
+
+/// A pod whose command has ended.
+pub struct Ended {
+    /// The name of the pod.
+    pub pod: String,
+    /// Its termination message.
+    pub message: String,
+}
 
 /// Returns a report for each claim that the service has or should have. Its path is the name of the claim.
 ///
@@ -32,11 +53,7 @@ pub async fn volumes(
     replicas: &[Pod],
     args: &RecoverArgs,
 ) -> Result<Vec<VolumeReport>, CliError> {
-    let name = service.name_any();
-    let namespace = &access.namespace;
-    let set = Api::<StatefulSet>::namespaced(access.client.clone(), namespace).get(&name).await;
-    let set = set.map_err(|error| refused("get statefulsets", namespace, &error))?;
-    let template = set.spec.unwrap_or_default().template;
+    let template = template(access, service).await?;
     let service_id = service.status.as_ref().and_then(|status| status.service_id.as_ref());
 
     let reports = claims(access, service).await?.into_iter().map(async |(claim_name, claim)| {
@@ -46,7 +63,10 @@ pub async fn volumes(
         };
         let found = match loss {
             Some(why) => Err(format!("lost; {why}")),
-            None => run(access, &pod(service, &template, &claim_name, replicas, args)?, args).await?,
+            None => {
+                let pod = pod(service, &template, inspection_of(&claim_name, replicas), args)?;
+                run(access, &pod, args).await?.and_then(|ended| parse_termination_message(&ended.message))
+            }
         };
         Ok(match found {
             Ok(report) if report.error.is_none() && service_id.is_some_and(|id| *id != report.service) => {
@@ -62,6 +82,17 @@ pub async fn volumes(
     try_join_all(reports).await
 }
 
+/// Returns the template of the replicas' pods.
+///
+/// # Errors
+/// Fails if the StatefulSet cannot be read.
+pub async fn template(access: &Access, service: &ReplicatedService) -> Result<PodTemplateSpec, CliError> {
+    let api: Api<StatefulSet> = Api::namespaced(access.client.clone(), &access.namespace);
+    let set = api.get(&service.name_any()).await;
+    let set = set.map_err(|error| refused("get statefulsets", &access.namespace, &error))?;
+    Ok(set.spec.unwrap_or_default().template)
+}
+
 /// Returns the service's claims by name, and `None` for each that a voter should have. A claim that was created by hand
 /// has no labels, so they are selected by name.
 async fn claims(
@@ -75,7 +106,7 @@ async fn claims(
     let is_own = |name: &str| name.strip_prefix(&prefix).is_some_and(|ordinal| ordinal.parse::<u8>().is_ok());
 
     let mut claims = BTreeMap::new();
-    for ordinal in 0..voters(service) {
+    for ordinal in 0..local_voters(service) {
         claims.insert(format!("{prefix}{ordinal}"), None);
     }
     for claim in listed {
@@ -99,12 +130,29 @@ fn why_lost(claim: &PersistentVolumeClaim) -> Option<&'static str> {
     None
 }
 
-/// Builds the pod that inspects `claim`, from the `template` of the replicas.
-fn pod(
+/// Returns the task of inspecting `claim`.
+fn inspection_of(claim: &str, replicas: &[Pod]) -> Task<'static> {
+    // Most volumes can be attached to only one node.
+    let mounting_pod = replicas.iter().find(|pod| format!("data-{}", pod.name_any()) == claim);
+    let node = mounting_pod
+        .filter(|pod| pod.metadata.deletion_timestamp.is_none())
+        .and_then(|pod| pod.spec.as_ref()?.node_name.clone());
+    Task {
+        subject: claim.to_owned(),
+        arguments: &["recover", "/volume", "--inspect", "--report=/dev/termination-log"],
+        volume: json!({"persistentVolumeClaim": {"claimName": claim, "readOnly": true}}),
+        node,
+    }
+}
+
+/// Builds the pod for `task`, from the `template` of the replicas.
+///
+/// # Errors
+/// Fails if the API's types have changed.
+pub fn pod(
     service: &ReplicatedService,
     template: &PodTemplateSpec,
-    claim: &str,
-    replicas: &[Pod],
+    task: Task<'_>,
     args: &RecoverArgs,
 ) -> Result<Pod, CliError> {
     let replica_spec = template.spec.clone().unwrap_or_default();
@@ -117,11 +165,9 @@ fn pod(
         groups.push(group);
     }
 
-    // Most volumes can be attached to only one node.
-    let mounting_pod = replicas.iter().find(|pod| format!("data-{}", pod.name_any()) == claim);
-    let node = mounting_pod
-        .filter(|pod| pod.metadata.deletion_timestamp.is_none())
-        .and_then(|pod| pod.spec.as_ref()?.node_name.clone());
+    let Task { subject, arguments, mut volume, node } = task;
+    volume["name"] = "volume".into();
+    let command = [&["/bin/lockstep"], arguments].concat();
     let node_selector = if node.is_none() { replica_spec.node_selector } else { None };
 
     let mut labels = service.spec.pod.as_ref().and_then(|pod| pod.labels.clone()).unwrap_or_default();
@@ -131,7 +177,7 @@ fn pod(
     ]);
     let pod = json!({
         "metadata": {
-            "generateName": format!("inspect-{claim}-"),
+            "generateName": format!("inspect-{subject}-"),
             "labels": labels,
             "ownerReferences": Vec::from_iter(service.owner_ref(&())),
         },
@@ -152,7 +198,7 @@ fn pod(
                 "name": INSPECTION,
                 "image": args.image.clone().or(replica.image),
                 "imagePullPolicy": replica.image_pull_policy,
-                "command": ["/bin/lockstep", "recover", "/volume", "--inspect", "--report=/dev/termination-log"],
+                "command": command,
                 // The node may have no room for the requests of a second replica.
                 "resources": {
                     "requests": {"cpu": "10m", "memory": "32Mi"},
@@ -162,14 +208,17 @@ fn pod(
                 "terminationMessagePolicy": "FallbackToLogsOnError",
                 "volumeMounts": [{"name": "volume", "mountPath": "/volume", "readOnly": true}],
             }],
-            "volumes": [{"name": "volume", "persistentVolumeClaim": {"claimName": claim, "readOnly": true}}],
+            "volumes": [volume],
         },
     });
     serde_json::from_value(pod).map_err(CliError::failed)
 }
 
-/// Runs a pod to its end, and returns its report or the reason why there is none.
-async fn run(access: &Access, pod: &Pod, args: &RecoverArgs) -> Result<Result<VolumeReport, String>, CliError> {
+/// Runs a pod to its end, or returns the reason why its command did not run.
+///
+/// # Errors
+/// Fails if the API server rejects a request.
+pub async fn run(access: &Access, pod: &Pod, args: &RecoverArgs) -> Result<Result<Ended, String>, CliError> {
     let api: Api<Pod> = Api::namespaced(access.client.clone(), &access.namespace);
     let created = api.create(&PostParams::default(), pod).await;
     let mut pod = created.map_err(|error| refused("create pods", &access.namespace, &error))?;
@@ -187,11 +236,11 @@ async fn run(access: &Access, pod: &Pod, args: &RecoverArgs) -> Result<Result<Vo
 }
 
 /// Returns the result of a pod that has ended, or that `is_late` and has not started.
-fn outcome(pod: &Pod, is_late: bool) -> Option<Result<VolumeReport, String>> {
+fn outcome(pod: &Pod, is_late: bool) -> Option<Result<Ended, String>> {
     let state = gather::container(pod, INSPECTION).and_then(|container| container.state.clone()).unwrap_or_default();
     if let Some(ended) = state.terminated {
         let message = ended.message.or(ended.reason).unwrap_or_default();
-        return Some(parse_termination_message(&message));
+        return Some(Ok(Ended { pod: pod.name_any(), message }));
     }
 
     let status = pod.status.clone().unwrap_or_default();

@@ -3,9 +3,14 @@
 //! The plugin only reads the volumes ([`inspect`]) and creates a resource ([`successor`]). The operator does the rest,
 //! so the recovery continues if the plugin is interrupted after that. The old service is never changed, except that the
 //! chosen claim gets the label that lets the new service read it.
+//!
+//! The [`guard`] keeps the command from starting a second service beside a live one. At one of several sites, it needs
+//! a [`survey`] of the others.
 
+mod guard;
 mod inspect;
 mod successor;
+mod survey;
 
 use std::time::Duration;
 
@@ -17,6 +22,7 @@ use lockstep_api::resource::{FaultModel, ReplicatedService, RestorePhase, consen
 use lockstep_backup::recover;
 use serde_json::json;
 use successor::Successor;
+use survey::Survey;
 
 use crate::CliError;
 use crate::commands::recover::VersionOptions;
@@ -37,11 +43,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// The command inspects each volume read-only, says which writes may be lost, and asks for confirmation. It then
 /// creates a ReplicatedService with the old one's spec and the most advanced state. The old service is not changed.
+///
+/// At one of several sites, it first asks the others. It refuses if they serve, have newer data, or do not respond.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   kubectl lockstep recover -s kv --inspect
-  kubectl lockstep recover -s kv --name kv2")]
+  kubectl lockstep recover -s kv --name kv2
+  kubectl lockstep recover -s kv --name kv2 --lost b,c")]
 pub struct RecoverArgs {
     /// Name of the new service. Defaults to the old name with the suffix -recovered.
     #[arg(long, value_name = "NEW")]
@@ -55,6 +64,10 @@ pub struct RecoverArgs {
     /// Time after which a volume counts as lost if no pod can be started on it.
     #[arg(long, default_value = "2m", value_parser = duration, value_name = "DURATION")]
     timeout: Duration,
+    /// Other sites whose replicas do not respond and will never run again. If one of them does run, two services may
+    /// accept writes.
+    #[arg(long, value_delimiter = ',', value_name = "SITE,...")]
+    lost: Vec<String>,
     #[command(flatten)]
     versions: VersionOptions,
     /// Only describe the volumes and what a recovery would lose.
@@ -73,7 +86,8 @@ pub fn command() -> clap::Command {
 /// Runs the command.
 ///
 /// # Errors
-/// Fails if the service has a quorum, no volume is usable, the user does not confirm, or the restore fails.
+/// Fails if the service has or may have a quorum, another site has newer data, no volume is usable, the user does not
+/// confirm, or the restore fails.
 pub async fn run(cluster: &ClusterOptions, args: &RecoverArgs) -> Result<(), CliError> {
     let access = cluster.access().await?;
     let old = access.service(cluster.service.as_deref()).await?;
@@ -89,13 +103,17 @@ pub async fn run(cluster: &ClusterOptions, args: &RecoverArgs) -> Result<(), Cli
 
 async fn recover(access: &Access, old: &ReplicatedService, args: &RecoverArgs) -> Result<(), CliError> {
     let api: Api<ReplicatedService> = Api::namespaced(access.client.clone(), &access.namespace);
-    let pods = pods_without_quorum(access, old).await?;
     let successor = Successor::of(old, args)?;
     let name = successor.name();
     let taken =
         api.get_opt(&name).await.map_err(|error| refused("get replicatedservices", &access.namespace, &error))?;
     if taken.is_some() && !args.inspect {
         return Err(CliError::Usage(format!("service {name} already exists; choose another with --name")));
+    }
+
+    let (pods, survey) = observe_outage(access, old, args).await?;
+    if !survey.sites.is_empty() {
+        print(&survey.describe())?;
     }
 
     let spinner = spinner("inspecting the volumes");
@@ -106,10 +124,19 @@ async fn recover(access: &Access, old: &ReplicatedService, args: &RecoverArgs) -
     if old.spec.fault_model == FaultModel::Byzantine {
         check_epochs(access, old, &mut volumes).await?;
     }
-    let plan = recover::plan(&volumes).map_err(CliError::failed)?;
+    let plan = recover::plan(&volumes).map_err(|error| match survey.survivors().next() {
+        Some((site, _)) => {
+            CliError::failed(format!("{error}\nrun the command at site {}, which has data", one_line(site)))
+        }
+        None => CliError::failed(error),
+    })?;
     print(&plan.explanation)?;
-    if args.inspect {
-        return Ok(());
+    let chosen = &volumes[plan.chosen];
+    match guard::obstacle(old, &survey, &volumes, chosen).map(one_line) {
+        Some(obstacle) if args.inspect => return print(&format!("\nA recovery would be refused: {obstacle}")),
+        Some(obstacle) => return Err(CliError::failed(obstacle)),
+        None if args.inspect => return Ok(()),
+        None => {}
     }
     for note in &successor.notes {
         print(note)?;
@@ -120,9 +147,14 @@ async fn recover(access: &Access, old: &ReplicatedService, args: &RecoverArgs) -
     }
 
     // The quorum may have returned while the user was reading.
-    pods_without_quorum(access, old).await?;
-    let resource = successor.restoring(&volumes[plan.chosen])?;
-    allow_reading(access, &volumes[plan.chosen].path, &name).await?;
+    let current = if survey.sites.is_empty() { old.clone() } else { access.service(Some(&old.name_any())).await? };
+    let (_, survey) = observe_outage(access, &current, args).await?;
+    if let Some(obstacle) = guard::obstacle(&current, &survey, &volumes, chosen) {
+        return Err(CliError::failed(one_line(obstacle)));
+    }
+
+    let resource = successor.restoring(chosen)?;
+    allow_reading(access, &chosen.path, &name).await?;
     let created = api.create(&PostParams::default(), &resource).await;
     let created = created.map_err(|error| refused("create replicatedservices", &access.namespace, &error))?;
     if created.spec.restore.is_none() {
@@ -137,7 +169,7 @@ async fn recover(access: &Access, old: &ReplicatedService, args: &RecoverArgs) -
         let resume = format!("{} outbox resume -n {} -s {name}", access.tools.lockstep, access.namespace);
         print(&format!("delivery is paused; review the messages with `outbox list`, then run:\n  {resume}"))?;
     }
-    print(&retirement_advice(access, &old.name_any(), &name))
+    print(&retirement_advice(access, old, &name))
 }
 
 /// Lets the service with this name read a claim.
@@ -171,9 +203,14 @@ async fn check_epochs(
     }
 }
 
-/// Returns the service's pods, unless a quorum of them is ready. The resource's status is not asked, because the
-/// operator may be down.
-async fn pods_without_quorum(access: &Access, service: &ReplicatedService) -> Result<Vec<Pod>, CliError> {
+/// Returns the service's pods and the survey of its other sites, unless they show that it has a quorum.
+async fn observe_outage(
+    access: &Access,
+    service: &ReplicatedService,
+    args: &RecoverArgs,
+) -> Result<(Vec<Pod>, Survey), CliError> {
+    let survey = Survey::take(access, service, args).await?;
+
     let api = Api::<Pod>::namespaced(access.client.clone(), &access.namespace);
     let name = service.name_any();
     let listed = api.list(&ListParams::default().labels(&gather::selector(&name))).await;
@@ -183,26 +220,38 @@ async fn pods_without_quorum(access: &Access, service: &ReplicatedService) -> Re
         let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
         conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
     };
-    let model = match service.spec.fault_model {
-        FaultModel::Byzantine => lockstep_types::FaultModel::Byzantine,
-        _ => lockstep_types::FaultModel::Crash,
-    };
-    let ready = pods.iter().filter(is_ready).count();
-    let voters = voters(service).max(1);
-    if ready >= model.quorum(voters) {
+    let ready_pods = pods.iter().filter(is_ready).count();
+
+    if let Some(evidence) = guard::sign_of_life(service, &survey, ready_pods) {
         return Err(CliError::failed(format!(
-            "service {name} has a quorum: {ready} of {voters} replicas are ready, so the operator can replace lost \
-             ones; run `{} why -n {} -s {name}`",
-            access.tools.lockstep, access.namespace
+            "service {name} has a quorum: {}, so it needs no recovery; run `{} why -n {} -s {name}`",
+            one_line(evidence),
+            access.tools.lockstep,
+            access.namespace
         )));
     }
-    Ok(pods)
+    Ok((pods, survey))
 }
 
-/// Returns the number of voters that the operator last saw.
+fn fault_model(service: &ReplicatedService) -> lockstep_types::FaultModel {
+    match service.spec.fault_model {
+        FaultModel::Byzantine => lockstep_types::FaultModel::Byzantine,
+        _ => lockstep_types::FaultModel::Crash,
+    }
+}
+
+/// Returns the number of voters that the operator last saw, at all sites.
 fn voters(service: &ReplicatedService) -> usize {
     let known = service.status.iter().flat_map(|status| &status.members).filter(|member| !member.standby).count();
     if known > 0 { known } else { usize::try_from(service.spec.replicas).unwrap_or(0) }
+}
+
+/// Returns the number of those voters that are not at another site.
+fn local_voters(service: &ReplicatedService) -> usize {
+    let members = service.status.iter().flat_map(|status| &status.members);
+    let pods = members.filter(|member| !member.standby).filter_map(|member| member.pod.as_ref());
+    // The pods of other sites are named SITE/POD.
+    voters(service) - pods.filter(|pod| pod.contains('/')).count()
 }
 
 /// Prints the progress of the new service until it is ready.
@@ -238,10 +287,11 @@ async fn follow(access: &Access, name: &str) -> Result<(), CliError> {
 }
 
 /// Tells the user where the new service is, and how to stop and delete the old one.
-fn retirement_advice(access: &Access, old: &str, new: &str) -> String {
+fn retirement_advice(access: &Access, service: &ReplicatedService, new: &str) -> String {
+    let old = &service.name_any();
     let kubectl = &access.tools.kubectl;
     let namespace = &access.namespace;
-    format!(
+    let mut advice = format!(
         "service {new} is ready at {new}.{namespace}.svc:7400\n\n\
          Stop the old service now, so that it cannot regain a quorum:\n  \
          {kubectl} scale replicatedservice {old} -n {namespace} --replicas=0\n\
@@ -249,7 +299,12 @@ fn retirement_advice(access: &Access, old: &str, new: &str) -> String {
          {kubectl} delete replicatedservice {old} -n {namespace}\n  \
          {kubectl} delete pvc -n {namespace} -l {}",
         gather::selector(old)
-    )
+    );
+    if service.spec.site.is_some() {
+        advice += "\nDo both at every site, and remove the sites' manifests from Git. docs/operations/recovery.md says \
+                   how to spread the new service over sites.";
+    }
+    advice
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use lockstep_api::rules::NAME_MAX;
 use lockstep_backup::recover::VolumeReport;
 use serde_json::json;
 
-use super::{RecoverArgs, voters};
+use super::{RecoverArgs, fault_model, voters};
 use crate::CliError;
 
 const SUFFIX: &str = "-recovered";
@@ -31,16 +31,20 @@ impl Successor {
         let name = args.name.clone().unwrap_or_else(default_name);
         let mut spec = old.spec.clone();
         let mut notes = Vec::new();
-        // A stopped service has no replicas in its spec.
-        let replicas = if spec.replicas > 0 { spec.replicas } else { i32::try_from(voters(old)).unwrap_or(0) };
-        spec.replicas = args.replicas.map_or(replicas, i32::from);
+        spec.replicas = args.replicas.map_or_else(|| default_replicas(old), i32::from);
         spec.service_id = None;
         spec.restore = None;
         spec.image = args.image.clone().or(spec.image);
         if let Some(port) = spec.service.as_mut().and_then(|service| service.node_port.take()) {
             notes.push(format!("The old service keeps node port {port}; the new one gets another."));
         }
+        if spec.site.take().is_some() {
+            notes.push(
+                "The new service runs in this cluster alone, and whoever administers it here controls it.".into(),
+            );
+        }
         if let Some(tls) = &mut spec.tls {
+            tls.service_name = None;
             tls.trust_bundle = None;
             if tls.secrets.take().is_some() {
                 notes.push(
@@ -94,4 +98,16 @@ impl Successor {
         self.resource.spec.restore = Some(serde_json::from_value::<Restore>(restore).map_err(CliError::failed)?);
         Ok(self.resource)
     }
+}
+
+/// Returns the number of replicas that the old service has, or should have.
+fn default_replicas(old: &ReplicatedService) -> i32 {
+    // The spec of a stopped service has no replicas, and that of a site has only its own.
+    if old.spec.replicas > 0 && old.spec.site.is_none() {
+        return old.spec.replicas;
+    }
+    // During a membership change, the number of voters is not a valid size.
+    let sizes = fault_model(old).sizes();
+    let size = sizes.iter().rfind(|size| **size <= voters(old)).unwrap_or(&sizes[0]);
+    i32::try_from(*size).expect("a service has few voters")
 }

@@ -1,5 +1,7 @@
 //! Tests of `kubectl lockstep recover` against a fake API server.
 
+mod sites;
+
 use std::sync::{Arc, Mutex};
 
 use clap::FromArgMatches;
@@ -25,7 +27,7 @@ fn arguments(line: &str) -> RecoverArgs {
 
 /// Returns a service `kv` of five replicas, with these further fields.
 fn service(fields: &str) -> ReplicatedService {
-    let yaml = include_str!("../../../../../examples/kv.yaml").replace("replicas: 3", "replicas: 5");
+    let yaml = include_str!("../../../../../../examples/kv.yaml").replace("replicas: 3", "replicas: 5");
     serde_saphyr::from_str(&format!("{yaml}\n  {fields}\nstatus: {{serviceId: old}}")).unwrap()
 }
 
@@ -95,10 +97,20 @@ fn respond(line: &str, body: &Value, writes: &[(String, Value)], ready: usize, r
 }
 
 fn server(ready: usize, restore: &'static str) -> (Access, Writes) {
+    serve(move |_, line, body, writes| respond(line, body, writes, ready, restore))
+}
+
+/// Returns a client whose requests go to `respond`, with their path, their line, their body and the earlier writes. A
+/// string is sent as plain text.
+fn serve(
+    respond: impl Fn(&str, &str, &Value, &[(String, Value)]) -> Option<Value> + Send + Sync + 'static,
+) -> (Access, Writes) {
+    let respond = Arc::new(respond);
     let writes = Writes::default();
     let shared = writes.clone();
     let service = tower::service_fn(move |request: Request<Body>| {
         let writes = shared.clone();
+        let respond = respond.clone();
         async move {
             let (head, body) = request.into_parts();
             let body: Value = serde_json::from_slice(&body.collect_bytes().await?).unwrap_or_default();
@@ -106,13 +118,12 @@ fn server(ready: usize, restore: &'static str) -> (Access, Writes) {
                 if head.uri.query().is_some_and(|it| it.contains("inspection")) { " of the inspection" } else { "" };
             let line = format!("{} {}{of}", head.method, head.uri.path().rsplit('/').next().unwrap());
             let mut writes = writes.lock().unwrap();
-            let reply = respond(&line, &body, &writes, ready, restore);
+            let reply = respond(head.uri.path(), &line, &body, &writes);
             writes.extend((head.method != "GET").then_some((line, body)));
             let missing = json!({"kind": "Status", "status": "Failure", "reason": "NotFound", "code": 404});
             let (code, reply) = reply.map_or((404, missing), |reply| (200, reply));
-            Ok::<_, kube::Error>(
-                Response::builder().status(code).body(Body::from(reply.to_string().into_bytes())).unwrap(),
-            )
+            let text = reply.as_str().map_or_else(|| reply.to_string(), str::to_owned);
+            Ok::<_, kube::Error>(Response::builder().status(code).body(Body::from(text.into_bytes())).unwrap())
         }
     });
     (Access { client: Client::new(service, "apps"), namespace: "apps".into(), tools: Tools::new(None, None) }, writes)
