@@ -35,9 +35,9 @@ use super::decision::{Action, Decision};
 use super::placement::{self, Placement, blocker, is_gone, last_known_pod};
 use super::readiness::{not_ready, why_not_ready};
 use super::refusal::Refusal;
-use super::sites;
 use super::text::PodReasons;
 use super::wait::Wait;
+use super::{loss, sites};
 use crate::model::observed::Observed;
 use crate::model::site::Place;
 use crate::model::validate::Service;
@@ -48,6 +48,9 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed) -> Option
     // Wait for a replica that is loading its log. The genesis lists only the initial voters.
     if observed.members_are_loading(genesis) {
         return None;
+    }
+    if let Some(refusal) = loss::of_quorum(service, genesis, observed) {
+        return Some(Decision::Refuse(refusal));
     }
     // A site cannot fall back on the genesis either, because the replicas of another site may know a newer membership.
     if service.site.is_some() && !observed.members_are_known(genesis) {

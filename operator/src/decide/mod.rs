@@ -45,7 +45,8 @@
 //! - Rollouts and scaling do not wait for one [straggler](Observed::straggler) if a quorum is ready without it.
 //! - No step needs the leader's cooperation, so the leader is restarted or removed without a transfer.
 //!
-//! At one of several [`sites`], the steps concern the local pods and members, and the quorums count all of them.
+//! At one of several [`sites`], the steps concern the local pods and members, and the quorums count all of them. So
+//! does the [`loss`] of a quorum.
 //!
 //! A debug build checks each action against those [`invariants`] that one decision and its inputs can show.
 
@@ -57,6 +58,7 @@ pub mod hold;
 mod identity;
 mod invariants;
 mod liveness;
+mod loss;
 mod members;
 mod ownership;
 mod placement;
@@ -319,7 +321,9 @@ fn converge_or_refuse(
             missing_key.map(Decision::Refuse)
         }
         // The remedy for a retired replica deletes its volume, which a recovery may need.
-        next @ Some(Decision::Act(_) | Decision::Refuse(Refusal::ReplicaLost { .. })) => next,
+        next @ Some(
+            Decision::Act(_) | Decision::Refuse(Refusal::ReplicaLost { .. } | Refusal::ReplicasLostAtSites { .. }),
+        ) => next,
         next => {
             let refusal = missing_key.or_else(|| retired_replicas(observed)).or_else(|| identity::strangers(observed));
             refusal.map(Decision::Refuse).or(next)

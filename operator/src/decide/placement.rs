@@ -90,9 +90,7 @@ pub fn is_gone(service: &Service, observed: &Observed, id: ReplicaId) -> bool {
     }
 
     // The cluster that had a rebuilt site's addresses before may still be running.
-    let is_connected = observed.everywhere().any(|(_, replica)| replica.connected_peers.contains(&id))
-        || observed.byzantine.as_ref().is_some_and(|facts| facts.connected.contains(&id));
-    if service.site.is_some() && is_connected {
+    if service.site.is_some() && is_connected(observed, id) {
         return false;
     }
 
@@ -103,6 +101,12 @@ pub fn is_gone(service: &Service, observed: &Observed, id: ReplicaId) -> bool {
     }
     let pods = observed.size.unwrap_or(service.replicas);
     (0..pods).all(is_identified)
+}
+
+/// Returns true if the replicas report a connection to the member `id`.
+pub fn is_connected(observed: &Observed, id: ReplicaId) -> bool {
+    observed.everywhere().any(|(_, replica)| replica.connected_peers.contains(&id))
+        || observed.byzantine.as_ref().is_some_and(|facts| facts.connected.contains(&id))
 }
 
 /// Returns true if every pod that the StatefulSet should run responds.

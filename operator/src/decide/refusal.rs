@@ -2,12 +2,15 @@
 //!
 //! Each message tells the administrator what is wrong and what the options are.
 
+use std::collections::BTreeSet;
+
 use lockstep_api::reason::Reason;
 use lockstep_types::{Genesis, ReplicaId, ServiceId};
 
 use super::text::names;
 use crate::model::object::ObjectKey;
 use crate::model::problem::Problem;
+use crate::model::site::site_of;
 use crate::model::validate::Service;
 
 /// The condition for giving up a volume. Without a quorum, no replica replaces it, and a recovery may need its data.
@@ -113,6 +116,13 @@ pub enum Refusal {
         /// The pods whose replicas are not voters.
         pods: Vec<usize>,
     },
+    /// The same for a service with sites. Each pod is named SITE/POD.
+    ReplicasLostAtSites {
+        /// The pods whose voters are lost.
+        lost: Vec<String>,
+        /// The pods of the other voters.
+        remaining: Vec<String>,
+    },
 }
 
 impl Refusal {
@@ -138,7 +148,7 @@ impl Refusal {
             Refusal::ClonedVolume { .. } => Reason::ClonedVolume,
             Refusal::RemovedReplica { .. } => Reason::RemovedReplica,
             Refusal::RetiredReplica { .. } => Reason::RetiredReplica,
-            Refusal::ReplicaLost { .. } => Reason::ReplicaLost,
+            Refusal::ReplicaLost { .. } | Refusal::ReplicasLostAtSites { .. } => Reason::ReplicaLost,
         }
     }
 
@@ -299,8 +309,20 @@ impl Refusal {
                  volume, or start a new service from a backup or with kubectl lockstep recover",
                 claims(&mut pods.iter().copied()).join(", ")
             ),
+            Refusal::ReplicasLostAtSites { lost, remaining } => loss_at_sites(lost, remaining),
         }
     }
+}
+
+/// Describes a quorum that is lost, and the sites at which a recovery can find data.
+fn loss_at_sites(lost: &[String], remaining: &[String]) -> String {
+    let sites: BTreeSet<&str> = remaining.iter().filter_map(|pod| site_of(pod)).collect();
+    let mut remedy = "restore a lost volume, or start a new service from a backup".to_owned();
+    if !sites.is_empty() {
+        let sites = Vec::from_iter(sites).join(" or ");
+        remedy += &format!(" or with kubectl lockstep recover at site {sites}");
+    }
+    format!("{} came up empty, and no quorum remains to admit a replacement; {remedy}", lost.join(", "))
 }
 
 /// Describes which replicas the volumes hold, and how to replace them.

@@ -310,6 +310,28 @@ fn site_has_no_straggler_while_a_voter_of_another_is_not_ready() {
 }
 
 #[test]
+fn site_reports_a_lost_quorum_unless_the_voters_are_still_connected() {
+    for (emptied, is_connected, is_lost) in
+        [(&[B][..], false, false), (&[B, C], false, true), (&[B, C, D], false, true), (&[B, C], true, false)]
+    {
+        let (mut service, cluster) = site_a(|cluster| {
+            let details = &mut cluster.details;
+            for pod in emptied {
+                let empty = ReplicaStatus::unborn(id(10 + pod.site), 1);
+                details.remote_reports.insert(*pod, StatusReport::new(empty, Some(NotReadyCode::NotBootstrapped)));
+            }
+            for report in details.reports.values_mut().chain(details.remote_reports.values_mut()) {
+                report.status.members.iter_mut().for_each(|member| member.connected = is_connected);
+            }
+        });
+        let healthy = site_a(|_| {}).1;
+        service.status = conditions::status(&service, &healthy, &Decision::Converged, None, &[], &at(0));
+        let decision = summary(&run_pods(&service, &cluster));
+        assert_eq!(decision == "refuse ReplicaLost", is_lost, "{emptied:?}: {decision}");
+    }
+}
+
+#[test]
 fn site_never_asks_for_a_second_vote() {
     let mut model = model();
     (model.instances[0].generation, model.leader) = (1, Some(1));

@@ -1,8 +1,10 @@
 //! A model check of the operators of several sites, each with its own copy of the spec.
 //!
 //! An operator observes and decides in one step, and acts in a later one, so that the others can move in between. No
-//! state may have a second genesis, a change of another site's member, or two voters down because of a rollout.
+//! state may have a second genesis, a change of another site's member, or two voters down because of a rollout. No
+//! site reports a lost quorum that can return, and all of them come to report one that cannot.
 
+use lockstep_api::reason::Reason;
 use lockstep_client::SiteStatement;
 use lockstep_types::Change;
 
@@ -58,6 +60,9 @@ impl Search {
             let members = cluster.members(genesis).configuration;
             own.members = members.members().map(|(_, id)| (id, cluster.last_pod_name(&service, id))).collect();
             own.newcomer = None;
+        }
+        if decision.as_ref().is_some_and(reports_loss) {
+            assert!(is_quorum_lost(world), "{world:?}: site {site} gives up a quorum that can return");
         }
         if let Some(Decision::Act(action)) = &decision {
             check(world, &service, site, action);
@@ -121,11 +126,25 @@ fn check(world: &World, service: &Service, site: usize, action: &Action) {
     }
 }
 
+fn reports_loss(decision: &Decision) -> bool {
+    matches!(decision, Decision::Refuse(refusal) if refusal.reason() == Reason::ReplicaLost)
+}
+
+/// Returns true if fewer than a quorum of the voters have their volumes.
+fn is_quorum_lost(world: &World) -> bool {
+    let members = world.configuration();
+    let has_volume = |id: &&ReplicaId| {
+        let (site, ordinal) = origin(**id);
+        world.sites[site].pods[ordinal].0.is_some_and(|volume| volume.id == **id)
+    };
+    members.voters().values().filter(has_volume).count() < members.quorum()
+}
+
 fn wanted(world: &World) -> usize {
     world.sites.iter().map(|site| site.next_spec).filter(|spec| !spec.is_leaving).map(|spec| spec.replicas).sum()
 }
 
-/// Returns true if the service is as the specs ask, or could not be saved.
+/// Returns true if the service is as the specs ask, or could not be saved and its sites say so.
 fn is_acceptable(world: &World, decisions: &[Decision]) -> bool {
     let down = world.sites.iter().flat_map(|site| &site.pods[..site.size]).filter(|pod| pod.1.is_none()).count();
     assert!(down <= usize::from(world.is_bad_image), "{world:?}: {down} pods are down");
@@ -139,9 +158,12 @@ fn is_acceptable(world: &World, decisions: &[Decision]) -> bool {
         members.voters().values().all(|id| world.running(*id).is_some()) && members.voters().len() == wanted(world);
     // Only a person removes a voter whose site and data no other site has seen.
     let is_orphan = |id: &ReplicaId| world.sites.iter().all(|site| site.members.get(id).is_none_or(Option::is_none));
+    // A site that has never heard of the service has nothing to report.
+    let mut sites = world.sites.iter().zip(decisions);
+    let is_loss_reported = sites.all(|(site, decision)| !site.has_genesis || reports_loss(decision));
     (is_whole && decisions.iter().all(is_done))
         || world.is_bad_image
-        || world.leader(0).is_none()
+        || (world.leader(0).is_none() && is_loss_reported)
         || members.voters().values().any(is_orphan)
 }
 
@@ -195,6 +217,56 @@ fn each_site_replaces_only_its_own_voters() {
     let mut search = Search::new();
     let world = running(&mut search, &[2, 2, 1]);
     search.explore("two losses", &World { losses: 2, ..world });
+}
+
+#[test]
+fn every_site_reports_a_quorum_that_cannot_return() {
+    let mut search = Search::new();
+    let world = running(&mut search, &[1, 1, 1]);
+    search.explore("lost quorum", &World { losses: 3, cuts: 1, ..world.clone() });
+    search.explore("two rebuilt sites", &World { rebuilds: 2, ..world });
+
+    let recover_at = |sites: &str| format!("from a backup or with kubectl lockstep recover at site {sites}");
+    for (replicas, emptied, lost, remedy) in [
+        ([1, 1, 1], &[1, 2][..], "b/kv-0", recover_at("a")),
+        ([1, 1, 1], &[0, 1, 2], "c/kv-0", "start a new service from a backup".to_owned()),
+        ([2, 2, 1], &[0, 2], "a/kv-1", recover_at("b")),
+        ([3, 1, 1], &[0], "a/kv-2", recover_at("b or c")),
+    ] {
+        let mut world = running(&mut search, &replicas);
+        for site in emptied {
+            world.sites[*site].pods.fill((None, None));
+        }
+        let world = search.settle(world);
+        for site in 0..replicas.len() {
+            let decision = search.reconcile(&world, site).1;
+            let Some(Decision::Refuse(refusal)) = &decision else { panic!("{world:?}: site {site}: {decision:?}") };
+            let message = refusal.describe(&search.example);
+            assert_eq!(refusal.reason(), Reason::ReplicaLost);
+            assert!(message.contains(lost) && message.ends_with(&remedy), "{message}");
+        }
+    }
+}
+
+#[test]
+fn only_another_identity_in_its_pod_shows_that_a_voter_is_lost() {
+    let (service, mut cluster) = site_b();
+    let empty = cluster_of_pods(&[(Empty, true)]).replica(0).cloned().expect("a replica");
+    let newcomer = |number| Replica { id: ReplicaId::from_bytes([number; 16]), ..empty.clone() };
+    cluster.sites.replicas = [(A, newcomer(200)), (C, newcomer(201))].into();
+    assert!(reports_loss(&run_pods(&service, &cluster)));
+
+    let mut silent = cluster.clone();
+    silent.sites.replicas.remove(&C);
+    let mut loading = cluster.clone();
+    loading.sites.replicas.insert(C, Replica { service: Some(FRESH), ..newcomer(201) });
+    // The address leads to a rebuilt cluster, while the one that had it before still runs.
+    let mut connected = cluster.clone();
+    let local = connected.pods.get_mut(&0).and_then(|pod| pod.replica.as_mut()).expect("a replica");
+    local.connected_peers = service.recorded.iter().flat_map(|genesis| genesis.voters.clone()).collect();
+    for (name, cluster) in [("silent", silent), ("loading", loading), ("connected", connected)] {
+        assert!(!reports_loss(&run_pods(&service, &cluster)), "{name}");
+    }
 }
 
 #[test]
