@@ -14,6 +14,7 @@ pub use crate::frozen::ReplicatedServiceStatus;
 pub struct Member {
     /// The pod that runs the member. Absent if none is known.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 128))]
     pub pod: Option<String>,
     /// The member's number within the service, from 1. Never reused.
     pub slot: i64,

@@ -23,7 +23,7 @@
 
 use std::collections::BTreeMap;
 
-use lockstep_api::resource::{SiteService, Spec};
+use lockstep_api::resource::{SiteService, Spec, Status};
 use lockstep_client::{ListedSite, genesis_from_json};
 use lockstep_types::Genesis;
 use serde_json::json;
@@ -177,6 +177,18 @@ impl Site {
     }
 }
 
+/// Returns true if the spec, whose field is `site`, has just dropped all other sites that have voters.
+///
+/// The API server [refuses](lockstep_api::rules::site::OTHERS_KEPT) that, unless its CRD is older than the operator.
+/// `status.sites` stands in for the previous spec, because it has the list on which the operator last acted.
+pub fn is_taken_out(site: Option<&Site>, status: &Status) -> bool {
+    let voters = status.members.iter().filter(|member| !member.standby);
+    let voting_sites: Vec<&str> = voters.filter_map(|voter| site_of(voter.pod.as_deref()?)).collect();
+    let was_listed = |name: &&str| status.sites.iter().any(|listed| listed.name == *name);
+    let is_listed = |name: &&str| site.is_some_and(|site| site.sites.iter().any(|listed| listed.name == *name));
+    voting_sites.iter().any(was_listed) && !voting_sites.iter().any(is_listed)
+}
+
 /// Splits an address of a [`Site`] into its host and its client port.
 pub fn host_and_port(address: &str) -> (&str, i32) {
     let split = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
@@ -186,4 +198,55 @@ pub fn host_and_port(address: &str) -> (&str, i32) {
 /// Returns the site in the name of a pod, unless the pod is local.
 pub fn site_of(pod: &str) -> Option<&str> {
     pod.split_once('/').map(|(site, _)| site)
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+    use k8s_openapi::jiff::Timestamp;
+    use lockstep_api::rules;
+
+    use super::*;
+    use crate::conditions;
+    use crate::model::validate::tests::resource;
+    use crate::model::validate::{Defaults, Invalid, validate};
+
+    /// Validates the manifest of site a with this list of sites. Without any, it has no `spec.site`.
+    fn apply(names: &str, status: &Status) -> Result<(), Invalid> {
+        let mut yaml = include_str!("../../../examples/kv.yaml").replace("replicas: 3", "replicas: 1");
+        if !names.is_empty() {
+            let sites: Vec<_> = names.chars().map(|name| json!({"name": name, "addresses": [name]})).collect();
+            yaml += "  tls: {clients: Required, secrets: {replica: r, admin: a}}\n";
+            yaml += &format!("  site: {}\n", json!({"name": "a", "sites": sites}));
+        }
+        let mut resource = resource(&yaml);
+        resource.status = Some(status.clone());
+        validate(&resource, &Defaults { image: "lockstep".into(), assigned_ids: false }).map(drop)
+    }
+
+    fn status(sites: &str, pods: &[&str]) -> Status {
+        let sites: Vec<_> = sites.chars().map(|name| json!({"name": name})).collect();
+        let members: Vec<_> = pods.iter().map(|pod| json!({"pod": pod, "slot": 1, "replicaId": pod})).collect();
+        serde_json::from_value(json!({"sites": sites, "members": members})).expect("a status")
+    }
+
+    #[test]
+    fn operator_leaves_a_site_alone_until_its_own_manifest_returns() {
+        let running = status("abc", &["kv-0", "b/kv-0", "c/kv-0"]);
+        for names in ["", "a", "axy"] {
+            let invalid = apply(names, &running).expect_err(names);
+            assert!(invalid.to_string().ends_with(rules::site::OTHERS_KEPT.1), "{invalid}");
+
+            let reported = conditions::invalid(&running, Some(2), &invalid, &Time(Timestamp::UNIX_EPOCH));
+            assert!(apply(names, &reported).is_err(), "{names} is accepted by the next reconcile");
+            assert!(apply("abc", &reported).is_ok());
+        }
+    }
+
+    #[test]
+    fn moved_replaced_and_stored_sites_are_managed() {
+        assert!(apply("", &status("ab", &["kv-0"])).is_ok());
+        assert!(apply("abd", &status("abc", &["kv-0", "b/kv-0", "c/kv-0"])).is_ok());
+        assert!(apply("", &status("", &["kv-0", "kv-1", "c/kv-0"])).is_ok());
+    }
 }

@@ -27,7 +27,7 @@ use thiserror::Error;
 
 use crate::model::code::Wanted;
 use crate::model::proven;
-use crate::model::site::{Place, Site};
+use crate::model::site::{Place, Site, is_taken_out};
 use crate::model::tls_settings;
 
 /// The values for fields that a resource leaves unset.
@@ -295,6 +295,10 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
     let code = spec.state_machine.wasm.as_ref().map(Wanted::read).transpose();
     let code = code.map_err(invalid_field)?;
     let site = Site::read(spec, code.as_ref()).map_err(invalid_field)?;
+    // Acting on such a spec would take the replicas off their addresses, so the operator must touch nothing.
+    if is_taken_out(site.as_ref(), &status) {
+        return Err(invalid_field(format!("spec.site: {}", rules::site::OTHERS_KEPT.1)));
+    }
     let client_limits = spec.client_limits.clone().unwrap_or_default();
     let pod = spec.pod.clone().unwrap_or_default();
     let name = meta.name.clone().ok_or_else(|| missing("name"))?;

@@ -88,6 +88,7 @@ use crate::{rules, schema};
     validation = rules::on_field(rules::site::GENESIS, ".spec.site"),
     validation = rules::on_field(rules::site::TLS, ".spec.site"),
     validation = rules::on_field(rules::site::LISTED, ".spec.site"),
+    validation = rules::on_field(rules::site::OTHERS_KEPT, ".spec.site"),
     validation = rules::on_field(rules::site::ADDRESSES_KEPT, ".spec.site"),
     validation = rules::on_field(rules::site::NO_RESTORE, ".spec.site"),
     validation = rules::on_field(rules::site::NO_LEADER_ZONE, ".spec.site"),

@@ -55,6 +55,7 @@ pub struct Status {
 
     /// The voters, and the standbys that are waiting for promotion.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["replicaId".into()]))]
     pub members: Vec<Member>,
 

@@ -2,7 +2,7 @@
 
 use super::Rule;
 
-/// Allows a genesis only in the Byzantine model. The rule applies to the whole object, as do the next five.
+/// Allows a genesis only in the Byzantine model. The rule applies to the whole object, as do the next six.
 pub const GENESIS: Rule = (
     "!has(self.spec.site) || !has(self.spec.site.genesis) || self.spec.faultModel == 'Byzantine'",
     "spec.site.genesis needs faultModel Byzantine: remove it, because the first site founds a crash service",
@@ -20,11 +20,29 @@ pub const LISTED: Rule = (
      site.addresses.size() >= self.spec.replicas) && self.spec.replicas >= 0",
     "spec.site.sites must list this site under spec.site.name, with an address for each of its spec.replicas",
 );
-/// Keeps the address of a pod that may still vote.
+/// Keeps a site in touch with the service while other sites have voters, whose pods are named SITE/POD. One of those
+/// sites is enough, so that a lost one can be replaced. An update that leaves the list alone always passes.
+pub const OTHERS_KEPT: Rule = (
+    "!has(oldSelf.spec.site) || !has(oldSelf.status) || !has(oldSelf.status.members) || \
+     (has(self.spec.site) && self.spec.site.sites == oldSelf.spec.site.sites) || \
+     !oldSelf.status.members.exists(member, !(has(member.standby) && member.standby) && has(member.pod) && \
+     member.pod.contains('/')) || \
+     (has(self.spec.site) && oldSelf.status.members.exists(member, !(has(member.standby) && member.standby) && \
+     has(member.pod) && self.spec.site.sites.exists(site, member.pod.startsWith(site.name + '/'))))",
+    "other sites have voters, so spec.site must stay and list them: apply this site's own manifest from lockstep \
+     sites; to do without another site, first set spec.site.leaving there, or remove its voters if it is lost",
+);
+/// Keeps the address of a pod that may still vote. A site that was taken out of its service may have gained pods, and
+/// needs addresses only for its members to return.
 pub const ADDRESSES_KEPT: Rule = (
     "!has(self.spec.site) || !has(oldSelf.status) || !has(oldSelf.status.replicas) || \
      (has(oldSelf.spec.site) && self.spec.site.sites == oldSelf.spec.site.sites) || \
-     self.spec.site.sites.all(site, site.name != self.spec.site.name || site.addresses.size() >= oldSelf.status.replicas)",
+     self.spec.site.sites.all(site, site.name != self.spec.site.name || site.addresses.size() >= \
+     oldSelf.status.replicas) || \
+     ((!has(oldSelf.spec.site) || oldSelf.spec.site.sites.size() == 1) && has(oldSelf.status.members) && \
+     oldSelf.status.members.exists(member, has(member.pod) && member.pod.contains('/')) && \
+     self.spec.site.sites.all(site, site.name != self.spec.site.name || site.addresses.size() >= \
+     oldSelf.status.members.filter(member, has(member.pod) && !member.pod.contains('/')).size()))",
     "each pod of this site needs its address: lower spec.replicas first, and remove the address once its pod is gone",
 );
 /// Forbids a restore, during which the replicas of other sites would accept clients.
