@@ -35,6 +35,7 @@ mod retained_volumes;
 mod rollout;
 mod scale;
 mod sites;
+mod sites_recover;
 mod snapshot;
 mod sources;
 mod standby;
@@ -270,14 +271,21 @@ pub const TESTS: &[Test] = &[
         description: "three sites stop a bad image, and survive a cut, a rebuilt founder and a lost site under load",
         suite: Suite::Long,
         concurrent: false,
-        run: |scope, _| Box::pin(sites::run(scope, false)),
+        run: |scope, _| Box::pin(sites::run(scope, sites::Scenario::Survive)),
     },
     Test {
         name: "sites-orders",
         description: "code changes once all sites agree, and delivery and backups outlive the first site",
         suite: Suite::Long,
         concurrent: true,
-        run: |scope, _| Box::pin(sites::run(scope, true)),
+        run: |scope, _| Box::pin(sites::run(scope, sites::Scenario::Deliver)),
+    },
+    Test {
+        name: "sites-recover",
+        description: "two of three sites lose their volumes under load; the third is recovered and spread again",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(sites::run(scope, sites::Scenario::Recover)),
     },
     Test {
         name: "organisations",

@@ -23,9 +23,17 @@ const WRITE: &str =
     "lockstep sites kv.yaml --site a=kv.a.example --site b=kv.b.example --site c=kv.c.example --ca site-ca";
 
 /// The sites a, b, c and d, and someone who administers them.
-struct Sites {
-    reader: Reader,
-    all: [Service; 4],
+pub(super) struct Sites {
+    pub(super) reader: Reader,
+    pub(super) all: [Service; 4],
+}
+
+/// What happens to the sites.
+#[derive(Clone, Copy, Debug)]
+pub enum Scenario {
+    Survive,
+    Deliver,
+    Recover,
 }
 
 async fn until<T>(what: &str, check: impl AsyncFnMut() -> Result<T>) -> Result<T> {
@@ -50,7 +58,7 @@ pub async fn with_scopes(scopes: &[&Scope], test: impl Future<Output = Result>) 
     outcome
 }
 
-pub async fn run(scope: &Scope, delivers: bool) -> Result {
+pub async fn run(scope: &Scope, scenario: Scenario) -> Result {
     let mut reader = Reader::new(scope).await?;
     let names = ["a", "b", "c", "d"];
     let scopes = names.map(|name| Scope { namespace: format!("{}-{name}", scope.namespace), ..scope.clone() });
@@ -60,7 +68,13 @@ pub async fn run(scope: &Scope, delivers: bool) -> Result {
     }
     let all = scopes.clone().map(|scope| Service { scope, name: "kv".to_owned(), replicas: 1, is_byzantine: false });
     let mut sites = Sites { reader, all };
-    let test = async { if delivers { sites.deliver(scope).await } else { sites.survive().await } };
+    let test = async {
+        match scenario {
+            Scenario::Survive => sites.survive().await,
+            Scenario::Deliver => sites.deliver(scope).await,
+            Scenario::Recover => sites.recover().await,
+        }
+    };
     with_scopes(&scopes.each_ref(), test).await
 }
 
@@ -72,6 +86,7 @@ impl Sites {
         let endpoints = Vec::from_iter(self.reader.names.iter().map(|(_, host)| format!("{host}:7400")))[..3].join(",");
         let client = ClientPod::start_across(&self.all[1], "kv.site-admin", &endpoints).await?;
 
+        self.reader.follow(GUIDE, "## Renew the certificates").await?;
         self.stop_bad_image(&client).await?;
         self.cut_founder(&client).await?;
         self.all[0].scope.create().await?;
@@ -214,7 +229,7 @@ impl Sites {
     }
 
     /// Waits until these sites are ready, and are all three voters.
-    async fn until_whole(&self, sites: &[usize]) -> Result {
+    pub(super) async fn until_whole(&self, sites: &[usize]) -> Result {
         until("three ready sites", async || {
             for site in sites.iter().map(|site| &self.all[*site]) {
                 site.is_ready().await?;
