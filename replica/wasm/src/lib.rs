@@ -59,7 +59,9 @@ mod source_map;
 mod stack;
 mod world;
 
-pub use compiler::{Compiler, HAS_RUNTIME, NO_RUNTIME, memory_limit, run_compiler_if_requested, usable_memory};
+pub use compiler::{
+    Compiler, HAS_RUNTIME, NO_RUNTIME, memory_limit, planned_memory, run_compiler_if_requested, usable_memory,
+};
 pub use error::CodeError;
 pub use lockstep_machine::STACK_BYTES;
 pub use log::{LogKind, LogLine};

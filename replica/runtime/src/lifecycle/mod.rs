@@ -71,7 +71,8 @@ impl Runtime {
 }
 
 async fn open(args: Args) -> Result<(Runtime, ClientSide), RunError> {
-    let client_limits = ClientLimits::divide(&args.limit_options(), lockstep_wasm::memory_limit(), raise_file_limit());
+    let client_limits =
+        ClientLimits::divide(&args.limit_options(), lockstep_wasm::planned_memory(), raise_file_limit());
     let token = args.admin_token()?;
     let metrics = Arc::new(Metrics::new());
     let tls = start_tls(&args, &metrics)?;

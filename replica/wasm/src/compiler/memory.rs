@@ -5,6 +5,9 @@ use std::path::Path;
 
 use rustix::process::{Resource, getrlimit};
 
+/// A pod without a memory limit plans with one of this many equal parts of its node's memory.
+const NODE_SHARES: u64 = 4;
+
 /// The names that a version of cgroups uses.
 struct Hierarchy {
     mount: &'static str,
@@ -51,10 +54,37 @@ pub fn memory_limit() -> Option<u64> {
     address_space().chain(limit_under(Path::new("/"))).min()
 }
 
-/// Returns the part of that limit which the process can fill with data. A `ulimit` also counts the stacks and the
-/// allocator's pages that were never touched.
+/// Returns the part of that limit with which the process should plan its buffers and caches.
+pub fn planned_memory() -> Option<u64> {
+    address_space().chain(share_under(Path::new("/"), is_in_pod())).min()
+}
+
+/// Returns the part of the planned memory which the process can fill with data. A `ulimit` also counts the stacks and
+/// the allocator's pages that were never touched.
 pub fn usable_memory() -> Option<u64> {
-    address_space().map(|bytes| bytes / 4 * 3).chain(limit_under(Path::new("/"))).min()
+    address_space().map(|bytes| bytes / 4 * 3).chain(share_under(Path::new("/"), is_in_pod())).min()
+}
+
+/// The kubelet gives this variable to every container.
+fn is_in_pod() -> bool {
+    std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
+}
+
+/// Returns the limit of the cgroups, or else the process's share of the machine.
+///
+/// A host is taken to be the replica's own. A node also runs other pods, often replicas of other services, and its
+/// kubelet evicts those that use the most beyond their requests.
+fn share_under(root: &Path, is_in_pod: bool) -> Option<u64> {
+    let limit = limit_under(root)?;
+    let has_no_cgroup_limit = machine_figure(root, "MemTotal") == Some(limit);
+    Some(if is_in_pod && has_no_cgroup_limit { limit / NODE_SHARES } else { limit })
+}
+
+/// Returns a size from `/proc/meminfo` in bytes.
+fn machine_figure(root: &Path, name: &str) -> Option<u64> {
+    let figures = fs::read_to_string(root.join("proc/meminfo")).ok()?;
+    let kibibytes = field(&figures, name)?;
+    Some(kibibytes << 10)
 }
 
 /// Returns the resource limits on this process's memory that are set.
@@ -73,7 +103,7 @@ fn limit_under(root: &Path) -> Option<u64> {
 /// Returns the least of the machine's figure with this name and the figures of this process's cgroups.
 fn least_under(root: &Path, name: &str, of_group: fn(&Hierarchy, &Path) -> Option<u64>) -> Option<u64> {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
-    let mut least = field(&read("proc/meminfo"), name).map(|kibibytes| kibibytes << 10);
+    let mut least = machine_figure(root, name);
     for line in read("proc/self/cgroup").lines() {
         let [_, controllers, path] = line.splitn(3, ':').collect::<Vec<_>>()[..] else { continue };
         for hierarchy in &HIERARCHIES {
@@ -132,6 +162,21 @@ mod tests {
             fs::write(path, text).unwrap();
         }
         root
+    }
+
+    #[test]
+    fn a_pod_without_a_limit_plans_with_a_quarter_of_its_node() {
+        let share = |limit: &str, is_in_pod| {
+            let root = root_with(&[
+                ("proc/meminfo", "MemTotal: 800 kB\n"),
+                ("proc/self/cgroup", "0::/\n"),
+                ("sys/fs/cgroup/memory.max", limit),
+            ]);
+            share_under(root.path(), is_in_pod)
+        };
+        assert_eq!(share("max", true), Some(200 << 10));
+        assert_eq!(share("max", false), Some(800 << 10));
+        assert_eq!(share("700000", true), Some(700_000));
     }
 
     #[test]
