@@ -72,7 +72,8 @@ pub async fn find(options: &ServiceOptions) -> Result<(Vec<Row>, Genesis), CliEr
 }
 
 pub async fn survey(options: &ServiceOptions) -> Result<Vec<Row>, CliError> {
-    survey::survey_patiently(options, survey::status_timeout(options)).await
+    // A backup surveys many times and has a long timeout, which a hung replica must not multiply.
+    survey::survey_patiently(options, options.timeout.min(STATUS_TIMEOUT)).await
 }
 
 /// Returns the rows of the service, and its genesis.
