@@ -4,11 +4,14 @@
 //! The first block that [needs a level](lockstep_proof::Body::level_of) raises the service to it. An older release
 //! cannot decode that block, so the raise cuts off every member that still runs one. The voters therefore wait for all
 //! members, but not for ever, because a faulty member could claim an old release. Each level has its own wait.
+//!
+//! A member that holds the level counts like one of the older release. Unlike such a member, it follows if a quorum of
+//! the others raises the level all the same.
 
 use std::collections::BTreeMap;
 
 use lockstep_consensus::Moment;
-use lockstep_types::{FeatureLevel, Slot};
+use lockstep_types::{AnnouncedLevels, FeatureLevel, Slot};
 
 use crate::Replica;
 use crate::journal::Note;
@@ -25,7 +28,9 @@ pub(crate) struct Level {
     current: FeatureLevel,
     /// This process has started the service, so no upgrade can be under way.
     is_founder: bool,
-    /// The levels that each peer supports, and the time since which it has announced each.
+    /// The highest level that each peer's release can execute.
+    supported: BTreeMap<Slot, FeatureLevel>,
+    /// The levels that each peer permits, and the time since which it has announced each.
     announced: BTreeMap<Slot, BTreeMap<FeatureLevel, Moment>>,
     /// The highest level that each voter has proposed.
     proposed: BTreeMap<Slot, FeatureLevel>,
@@ -43,7 +48,7 @@ impl Level {
     /// Returns true if a peer has announced a release without the service's level. Such a release takes a certified
     /// block without decoding it, and would execute it by the old rules.
     pub fn is_outdated(&self, peer: Slot) -> bool {
-        self.announced.get(&peer).is_some_and(|levels| !levels.contains_key(&self.current))
+        self.supported.get(&peer).is_some_and(|supported| *supported < self.current)
     }
 
     /// Iterates over the levels to which a block can raise the service, from the highest.
@@ -57,11 +62,13 @@ fn levels_up_to(last: FeatureLevel) -> impl DoubleEndedIterator<Item = FeatureLe
 }
 
 impl Replica {
-    /// Notes that a member has connected, and claims to support feature levels up to this one.
-    pub fn on_connected(&mut self, now: Moment, peer: Slot, supported: FeatureLevel) {
+    /// Notes that a member has connected, and what it claims about its feature levels.
+    pub fn on_connected(&mut self, now: Moment, peer: Slot, claimed: AnnouncedLevels) {
+        let AnnouncedLevels { supported, permitted, .. } = claimed;
+        self.level.supported.insert(peer, supported);
         let levels = self.level.announced.entry(peer).or_default();
         // A level that the peer has announced before keeps its time, so a reconnection does not restart the wait.
-        *levels = levels_up_to(supported).map(|level| (level, levels.get(&level).copied().unwrap_or(now))).collect();
+        *levels = levels_up_to(permitted).map(|level| (level, levels.get(&level).copied().unwrap_or(now))).collect();
     }
 
     /// Notes the feature level of a decided block, or of the host's state, which may come from a snapshot.
@@ -96,7 +103,8 @@ impl Replica {
         let proposed = self.level.proposed.entry(proposer).or_default();
         *proposed = level.max(*proposed);
 
-        let is_early = level > self.level.current && !self.level.is_founder && !self.may_raise(level, 0);
+        let needs_no_wait = self.level.is_founder && level <= self.options.permitted_level;
+        let is_early = level > self.level.current && !needs_no_wait && !self.may_raise(level, 0);
         let is_late = !may_omit && self.level.higher().any(|due| due > level && self.has_waited(due, GRACE));
         !is_early && !is_late
     }
@@ -118,9 +126,13 @@ impl Replica {
         supporters.count() >= self.config().quorum()
     }
 
-    /// Returns true if a member has announced `level` for at least `duration`. This replica always counts.
+    /// Returns true if a member has announced `level` for at least `duration`. This replica counts at once, unless it
+    /// holds the level.
     fn has_supported(&self, member: Slot, level: FeatureLevel, duration: u64) -> bool {
+        if member == self.me {
+            return level <= self.options.permitted_level;
+        }
         let since = self.level.announced.get(&member).and_then(|levels| levels.get(&level));
-        member == self.me || since.is_some_and(|since| self.now.since(*since) >= duration)
+        since.is_some_and(|since| self.now.since(*since) >= duration)
     }
 }

@@ -7,7 +7,7 @@ use lockstep_consensus::{Chain, Moment, RecordSeq};
 use lockstep_proof::{AdminPin, EpochChange, Evidence, Frame, History, PublicKey, Signer, Verified};
 use lockstep_types::council::Mandate;
 use lockstep_types::limits::BLOCK_BYTES_MAX;
-use lockstep_types::{Epoch, Genesis, Height, LogTime, ReplicaId, ServiceId, Slot};
+use lockstep_types::{Epoch, FeatureLevel, Genesis, Height, LogTime, ReplicaId, ServiceId, Slot};
 
 use crate::ballots::Ballots;
 use crate::barrier::Barrier;
@@ -31,11 +31,18 @@ pub struct Options {
     pub timeout: u64,
     /// The maximum size of a block body. It must be the same on all replicas.
     pub block_bytes: usize,
+    /// The highest feature level for which this replica counts among the members that are ready for it.
+    pub permitted_level: FeatureLevel,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Options { heartbeat: 100_000, timeout: 500_000, block_bytes: BLOCK_BYTES_MAX }
+        Options {
+            heartbeat: 100_000,
+            timeout: 500_000,
+            block_bytes: BLOCK_BYTES_MAX,
+            permitted_level: FeatureLevel::LATEST,
+        }
     }
 }
 

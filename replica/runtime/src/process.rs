@@ -13,7 +13,7 @@ use lockstep_replica_ingress::queue::ClientInlet;
 use lockstep_replica_ingress::replica::{self, Stage};
 use lockstep_replica_net::threads::{ExitOnPanic, blocking};
 use lockstep_replica_net::transport::{Tls, Transport};
-use lockstep_types::{Genesis, Slot};
+use lockstep_types::{FeatureLevel, Genesis, Slot};
 use lockstep_wal::FileDisk;
 use lockstep_wasm::WasmMachine;
 use lockstep_wire::Leader;
@@ -259,6 +259,7 @@ impl Process {
         let signer = self.key.get().map(|key| Arc::clone(key) as Arc<dyn Signer>);
         // etcd's clients wait for the state of the replica that they are connected to.
         let announces_commits = kind == MachineKind::Etcd;
+        let permitted_level = self.args.compatible_with.unwrap_or(FeatureLevel::LATEST);
         let options = EngineOptions {
             consensus: self.args.consensus(),
             wal,
@@ -268,6 +269,7 @@ impl Process {
             announces_commits,
             spill: spill_options(self.args.spill_bytes),
             read_threads: crate::task_runner::read_threads(),
+            permitted_level,
             ..EngineOptions::default()
         };
 
@@ -297,8 +299,8 @@ impl Process {
             let me = (own_identity.replica, slot, engine.boot_report());
             let first = own_genesis.configuration();
             let admission = Admission::new(own_genesis.service, engine.history());
-            let peers =
-                Arc::new(Peers::new(own_genesis.service, me, first, addresses, admission, Arc::clone(&metrics)));
+            let peers = Peers::new(own_genesis.service, me, first, addresses, admission, Arc::clone(&metrics));
+            let peers = Arc::new(peers.permitting(permitted_level));
             peers.raise_level(status.feature_level);
 
             let parts = CoreParts {

@@ -91,19 +91,29 @@ async fn byzantine_service_of_0_1_1_raises_its_level_after_the_last_replica() {
 
 #[tokio::test]
 async fn byzantine_service_of_0_1_2_raises_its_level_after_the_last_replica() {
-    roll_byzantine_service_forward("0_1_2", FeatureLevel::CLOCKS, "version 6").await;
+    roll_byzantine_service_forward("0_1_2", FeatureLevel::CLOCKS, "version 7").await;
 }
 
-/// Release 0.1.3 has the latest feature level, so the service can also go back.
 #[tokio::test]
-async fn byzantine_service_of_0_1_3_rolls_forward_and_back_under_load() {
+async fn byzantine_service_of_0_1_3_raises_its_level_after_the_last_replica() {
+    roll_byzantine_service_forward("0_1_3", FeatureLevel::DEADLINES, "version 7").await;
+}
+
+#[tokio::test]
+async fn held_byzantine_service_of_0_1_3_rolls_forward_and_back_under_load() {
     let (mut service, new) = start("0_1_3", 4, "byzantine");
     let client = bootstrap_signed(&mut service).await;
+    // As on Kubernetes, the setting is a variable, which the old release ignores.
+    for replica in &mut service.replicas {
+        replica.variables.push(("LOCKSTEP_COMPATIBLE_WITH", "0.1.3".into()));
+    }
     under_load(&client, async |written| {
-        for program in [new, released("0_1_3")] {
+        // The second pass gives the upgraded replicas time in which they would raise the level.
+        for program in [new.clone(), new, released("0_1_3")] {
             for index in 0..4 {
                 restart(&mut service, index, &program).await;
                 makes_progress(written).await;
+                assert_eq!(level(&service).await, Some(FeatureLevel::DEADLINES));
             }
         }
     })

@@ -93,6 +93,8 @@ pub struct Replica {
     disk: Option<u32>,
     /// The options of `ulimit` for the next start, if any.
     pub ulimit: Option<String>,
+    /// The environment variables for the next start.
+    pub variables: Vec<(&'static str, String)>,
     /// The client certificate with which [`Self::channel`] connects. Without one, it uses plaintext.
     pub credentials: Option<Certificates>,
     child: Option<Child>,
@@ -115,7 +117,18 @@ impl Replica {
             "--log-level=debug,h2=info,hyper=info,tower=info".to_owned(),
         ];
         let program = env!("CARGO_BIN_EXE_lockstep-replica").into();
-        Replica { ip, data, program, log, options, disk: None, ulimit: None, credentials: None, child: None }
+        Replica {
+            ip,
+            data,
+            program,
+            log,
+            options,
+            disk: None,
+            ulimit: None,
+            variables: Vec::new(),
+            credentials: None,
+            child: None,
+        }
     }
 
     /// Sets an option, given as `--name` or `--name=value`, for the next start.
@@ -149,7 +162,7 @@ impl Replica {
     }
 
     pub fn start(&mut self) {
-        self.spawn(self.command().args(&self.options).env_clear());
+        self.spawn(self.command().args(&self.options).env_clear().envs(self.variables.clone()));
     }
 
     /// Starts the replica inside a new process of this test binary, running the named test.

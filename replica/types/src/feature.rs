@@ -33,8 +33,10 @@ impl FeatureLevel {
     /// table and the idempotency keys among clients, lifts the limit on the number of timers, and adds indexes,
     /// schedules, users and guests.
     pub const DEADLINES: FeatureLevel = FeatureLevel(6);
+    /// Adds snapshot format 7, and shares the room for unused sessions among clients.
+    pub const NEWCOMERS: FeatureLevel = FeatureLevel(7);
     /// The highest level that this release supports.
-    pub const LATEST: FeatureLevel = FeatureLevel::DEADLINES;
+    pub const LATEST: FeatureLevel = FeatureLevel::NEWCOMERS;
 
     // Capabilities of level 2.
 
@@ -95,6 +97,17 @@ impl FeatureLevel {
     /// Byzantine service's snapshots grows with the state.
     pub const LARGE_STATES: FeatureLevel = FeatureLevel::DEADLINES;
 
+    /// Returns the highest level that this release shares with `release`, such as `0.1.3`. Returns `None` for any other
+    /// text, and for a release before 0.1.3, with which a level alone does not keep a service compatible.
+    pub fn shared_with(release: &str) -> Option<Self> {
+        let mut numbers = release.split('.').map(|number| number.parse::<u32>().ok());
+        let version = [numbers.next()??, numbers.next()??, numbers.next()??];
+        if numbers.next().is_some() || version < [0, 1, 3] {
+            return None;
+        }
+        Some(if version == [0, 1, 3] { FeatureLevel::DEADLINES } else { FeatureLevel::LATEST })
+    }
+
     /// Returns the level with this number.
     pub const fn new(level: u16) -> Self {
         FeatureLevel(level)
@@ -115,5 +128,47 @@ impl Default for FeatureLevel {
 impl fmt::Display for FeatureLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
+    }
+}
+
+/// What a replica tells its peers about feature levels when it connects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AnnouncedLevels {
+    /// The highest level that its release can execute.
+    pub supported: FeatureLevel,
+    /// The highest level to which it lets the service rise. Its administrator can hold this below `supported`, to keep
+    /// a way back to an older release.
+    pub permitted: FeatureLevel,
+}
+
+impl AnnouncedLevels {
+    /// Lowers the permitted level to `limit`.
+    #[must_use]
+    pub fn held_at(self, limit: FeatureLevel) -> Self {
+        AnnouncedLevels { permitted: self.permitted.min(limit), ..self }
+    }
+}
+
+impl From<FeatureLevel> for AnnouncedLevels {
+    /// Returns the announcement of a replica that permits all that it supports.
+    fn from(supported: FeatureLevel) -> Self {
+        AnnouncedLevels { supported, permitted: supported }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn release_names_the_level_that_it_shares_with_this_one() {
+        assert_eq!(FeatureLevel::shared_with("0.1.3"), Some(FeatureLevel::DEADLINES));
+        for release in [env!("CARGO_PKG_VERSION"), "0.1.30", "1.0.0"] {
+            assert_eq!(FeatureLevel::shared_with(release), Some(FeatureLevel::LATEST), "{release}");
+        }
+        for text in ["0.1.2", "0.1", "0.1.3.1", "v0.1.3", "6", ""] {
+            assert_eq!(FeatureLevel::shared_with(text), None, "{text}");
+        }
     }
 }

@@ -66,7 +66,7 @@ pub use codec::DecodeError;
 pub use command::{Command, Invalid, Outcome, RequestId, SessionId};
 pub use config::{FaultModel, Genesis};
 pub use failure::{Failure, FailureCode};
-pub use feature::FeatureLevel;
+pub use feature::{AnnouncedLevels, FeatureLevel};
 pub use ids::{Digest, Epoch, Height, LogTime, ReplicaId, ServiceId, Slot, View};
 pub use import::{ImportProgress, ImportRefusal, ImportReply, ImportState, ImportStep};
 pub use machine::{MachineEvent, MachineStatus};

@@ -135,7 +135,7 @@ impl Host {
             ("deaf", [peer, voter]) => self.replica.set_broken_links([(slot(voter), vec![slot(peer)])].into()),
             ("announce", [level, peers @ ..]) => {
                 let level = FeatureLevel::new(level.parse()?);
-                peers.iter().for_each(|peer| self.replica.on_connected(self.now, slot(peer), level));
+                peers.iter().for_each(|peer| self.replica.on_connected(self.now, slot(peer), level.into()));
             }
             ("fetch", [from]) => self.receive(slot(from), &Message::Fetch(height.prev().prev())),
             ("pause" | "resume", ["disk"]) => self.is_disk_paused = command == "pause",

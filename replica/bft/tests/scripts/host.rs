@@ -11,7 +11,12 @@ use lockstep_types::{Block, Digest, FaultModel, FeatureLevel, Genesis, LogTime, 
 
 /// The admin's key has the number of no voter.
 pub const ADMIN: Slot = Slot::new(100);
-const OPTIONS: Options = Options { heartbeat: 100_000, timeout: 500_000, block_bytes: 64 << 10 };
+const OPTIONS: Options = Options {
+    heartbeat: 100_000,
+    timeout: 500_000,
+    block_bytes: 64 << 10,
+    permitted_level: lockstep_types::FeatureLevel::LATEST,
+};
 
 pub fn key(slot: Slot) -> SecretKey {
     SecretKey::from_seed([slot.get() as u8; 32])

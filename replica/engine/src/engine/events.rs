@@ -3,7 +3,7 @@
 use lockstep_bft::Fault;
 use lockstep_consensus::{Message, Moment};
 use lockstep_proof::{Frame, Verified};
-use lockstep_types::{Epoch, FeatureLevel, Slot, SnapshotRef};
+use lockstep_types::{AnnouncedLevels, Epoch, FeatureLevel, Slot, SnapshotRef};
 use lockstep_wal::{BatchSeq, Disk};
 
 use super::Engine;
@@ -65,8 +65,8 @@ pub enum Event {
     Job(JobDone),
     /// A [`Task`](crate::Task) has finished.
     Executed(TaskDone),
-    /// This peer has connected, and supports feature levels up to this one.
-    PeerConnected(Slot, FeatureLevel),
+    /// This peer has connected, and has announced these feature levels.
+    PeerConnected(Slot, AnnouncedLevels),
     /// The host can carry messages to this peer on the [express lane](crate::Lane::Express).
     ExpressOpened(Slot),
     /// The connection from this peer has closed, and all of its messages have been passed in.
@@ -148,7 +148,7 @@ impl<D: Disk> Engine<D> {
                 }
             }
             Event::Executed(done) => self.on_executed(now, done),
-            Event::PeerConnected(peer, supported) => self.on_peer_connected(now, peer, supported),
+            Event::PeerConnected(peer, levels) => self.on_peer_connected(now, peer, levels),
             Event::ExpressOpened(peer) => self.links.open(now, peer),
             Event::PeerDisconnected(peer) => {
                 self.links.on_disconnected(peer);
@@ -171,9 +171,9 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    fn on_peer_connected(&mut self, now: Moment, peer: Slot, supported: FeatureLevel) {
-        self.features.on_peer_connected(peer, supported);
-        if supported < FeatureLevel::PROBES {
+    fn on_peer_connected(&mut self, now: Moment, peer: Slot, levels: AnnouncedLevels) {
+        self.features.on_peer_connected(peer, levels);
+        if levels.supported < FeatureLevel::PROBES {
             // Such a release sends no probes.
             self.links.close(peer);
         }
@@ -185,8 +185,8 @@ impl<D: Disk> Engine<D> {
             self.announce_snapshots(now, Audience::All);
         }
         match &mut self.model {
-            Model::Crash(crash) => crash.requests.on_peer_connected(peer, supported),
-            Model::Byzantine(byzantine) => byzantine.on_connected(now, peer, supported),
+            Model::Crash(crash) => crash.requests.on_peer_connected(peer, levels.supported),
+            Model::Byzantine(byzantine) => byzantine.on_connected(now, peer, levels),
         }
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use lockstep_machine::{ChunkSizes, SpillOptions, StateMachine};
 use lockstep_proof::Signer;
+use lockstep_types::FeatureLevel;
 use lockstep_types::limits::BLOCK_BYTES_MAX;
 
 use crate::snapshots::SnapshotOptions;
@@ -40,6 +41,8 @@ pub struct EngineOptions {
     pub announces_commits: bool,
     /// The number of tasks of reads that may run at a time, if the memory allows.
     pub read_threads: usize,
+    /// The highest feature level to which this replica lets the service rise.
+    pub permitted_level: FeatureLevel,
     /// The state machine. `None` selects the built-in machine that the genesis names.
     pub machine: Option<Arc<dyn StateMachine>>,
     /// The replica's [key](crate::key). The Byzantine model needs it.
@@ -61,6 +64,7 @@ impl Default for EngineOptions {
             scrub_pause: 3_600_000_000,
             announces_commits: false,
             read_threads: 2,
+            permitted_level: FeatureLevel::LATEST,
             machine: None,
             signer: None,
         }

@@ -116,6 +116,7 @@ impl<D: Disk> Engine<D> {
             return Err(StartError::NotMember { replica: identity.replica });
         };
         identity.check_not_retired()?;
+        let bft_options = bft_options(&options);
         // Only a Byzantine replica keeps a signer, so its presence selects the model below.
         let own_signer = options.signer.filter(|signer| signer.public_key().replica_id() == identity.replica);
         let signer = match genesis.fault_model {
@@ -184,7 +185,6 @@ impl<D: Disk> Engine<D> {
             Some(signer) => {
                 let chain = recovered.chain().clone();
                 let receipts = Receipts::new(genesis.service, Arc::clone(&signer), chain.head().height);
-                let bft_options = bft_options(&options.consensus, options.block_bytes);
                 let replica =
                     lockstep_bft::Replica::start(genesis, me, signer, bft_options, chain, log.take_notes(), now);
                 let consensus = ByzantineConsensus::new(replica, options.consensus.slow_disk);
@@ -239,7 +239,7 @@ impl<D: Disk> Engine<D> {
             spill: Spill::new(volume, options.spill, packs, checkpoints),
             clock: Clock::default(),
             links: Links::new(options.consensus),
-            features: Features::default(),
+            features: Features::new(options.permitted_level),
             out,
             to_serve: VecDeque::new(),
             apply_deferred: false,
@@ -283,9 +283,10 @@ fn stays_spilled(state: &Executor, snapshots: &Snapshots, options: SpillOptions)
 }
 
 /// Derives the options of Byzantine consensus. Every replica sends heartbeats there, so they are half as frequent.
-fn bft_options(options: &lockstep_consensus::Options, block_bytes: usize) -> lockstep_bft::Options {
-    let heartbeat = options.heartbeat.saturating_mul(2).min(options.election / 4);
-    lockstep_bft::Options { heartbeat, timeout: options.election, block_bytes }
+fn bft_options(options: &EngineOptions) -> lockstep_bft::Options {
+    let EngineOptions { ref consensus, block_bytes, permitted_level, .. } = *options;
+    let heartbeat = consensus.heartbeat.saturating_mul(2).min(consensus.election / 4);
+    lockstep_bft::Options { heartbeat, timeout: consensus.election, block_bytes, permitted_level }
 }
 
 /// Checks that the largest block fits into one log batch.

@@ -309,10 +309,8 @@ impl<D: Disk> Engine<D> {
     /// divergence detection. It does nothing while a task has the state.
     #[doc(hidden)]
     pub fn corrupt_value(&mut self, key: &[u8], value: &[u8]) {
-        self.execution.rearrange(|executor| {
-            executor.corrupt_value(key, value);
-            true
-        });
+        self.execution
+            .rearrange(|executor| lockstep_machine::try_reading(|| executor.corrupt_value(key, value)).is_ok());
     }
 
     /// Restarts digest comparison from a replaced state, which may end a halt.

@@ -14,7 +14,7 @@ use lockstep_bft::{Effects, LogSpace, Message, NotAdmitted, Replica, Timing};
 use lockstep_consensus::{Moment, RestoredBlocks, Serve};
 use lockstep_machine::{AwaitedCode, Executor, try_reading};
 use lockstep_proof::{CertifiedBlock, EpochChange, Frame, ProofError, Replies, Request, Verified};
-use lockstep_types::{Block, Capacity, Digest, FeatureLevel, Height, Slot};
+use lockstep_types::{AnnouncedLevels, Block, Capacity, Digest, Height, Slot};
 use lockstep_wal::Disk;
 
 use super::{Context, Notice};
@@ -139,8 +139,8 @@ impl Byzantine {
         bft.set_degraded(declines);
     }
 
-    pub fn on_connected(&mut self, now: Moment, peer: Slot, supported: FeatureLevel) {
-        self.consensus.replica.on_connected(now, peer, supported);
+    pub fn on_connected(&mut self, now: Moment, peer: Slot, levels: AnnouncedLevels) {
+        self.consensus.replica.on_connected(now, peer, levels);
     }
 
     pub fn on_executed(&mut self, block: &Block, digest: Digest, replies: Replies, out: &mut OutputBuffer) {

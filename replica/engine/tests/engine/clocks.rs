@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lockstep_engine::{Answer, EngineOptions, Event, Operation};
 use lockstep_proof::Request;
-use lockstep_types::{Command, FeatureLevel, Outcome};
+use lockstep_types::{AnnouncedLevels, Command, FeatureLevel, Outcome};
 
 use crate::group::byzantine::ADMIN;
 use crate::group::machine::{EMIT, SET_TIMER, TIME, TIMER_MS, plain, start};
@@ -195,11 +195,37 @@ fn upgraded_byzantine_service_waits_for_its_last_member_but_not_for_ever() {
 }
 
 #[test]
+fn held_byzantine_service_stays_at_its_level_whatever_its_peers_claim() {
+    let options = EngineOptions { permitted_level: FeatureLevel::DEADLINES, ..EngineOptions::default() };
+    let mut group = Group::byzantine(options);
+    let held = AnnouncedLevels::from(FeatureLevel::LATEST).held_at(FeatureLevel::DEADLINES);
+    // A new service, and then one that has restarted, with one member that claims to permit all.
+    for is_restarted in [false, true] {
+        if is_restarted {
+            restart_all(&mut group, 4, 0);
+        }
+        for (at, peer) in (1..=4).flat_map(|at| (1..=3).map(move |peer| (at, peer))).filter(|(at, peer)| at != peer) {
+            group.deliver(at, Event::PeerConnected(slot(peer), held));
+        }
+        group.announce_latest_level([4]);
+        skip(&mut group, 2 * HOUR);
+        assert_eq!(level_after_a_block(&mut group), FeatureLevel::DEADLINES);
+    }
+    assert_eq!(group.byzantine.faults, []);
+
+    group.options.permitted_level = FeatureLevel::LATEST;
+    restart_all(&mut group, 4, 0);
+    group.announce_latest_level(1..=4);
+    skip(&mut group, HOUR / 1_000);
+    assert_eq!(level_after_a_block(&mut group), FeatureLevel::LATEST);
+}
+
+#[test]
 fn member_of_the_previous_release_holds_back_only_the_newest_level_and_only_for_an_hour() {
     let mut group = old_byzantine_service();
     restart_all(&mut group, 4, 0);
     group.announce_latest_level(1..=3);
-    (1..=3).for_each(|at| group.deliver(at, Event::PeerConnected(slot(4), FeatureLevel::CLOCKS)));
+    (1..=3).for_each(|at| group.deliver(at, Event::PeerConnected(slot(4), FeatureLevel::CLOCKS.into())));
     group.down(4);
     for level in [FeatureLevel::CLOCKS, FeatureLevel::LATEST] {
         skip(&mut group, HOUR / 2 + HOUR / 1_000);

@@ -41,7 +41,7 @@ fn group_of(level: FeatureLevel) -> Group {
 
 fn announce(group: &mut Group, level: FeatureLevel) {
     for (at, peer) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
-        group.deliver(at, Event::PeerConnected(slot(peer), level));
+        group.deliver(at, Event::PeerConnected(slot(peer), level.into()));
     }
 }
 
@@ -129,7 +129,7 @@ fn restart_without_third(group: &mut Group) -> u32 {
     (1..=2).for_each(|number| group.up(number));
     group.until("there is a leader", |group| group.leader().is_some());
     for (at, peer) in [(1, 2), (2, 1)] {
-        group.deliver(at, Event::PeerConnected(slot(peer), FeatureLevel::LATEST));
+        group.deliver(at, Event::PeerConnected(slot(peer), FeatureLevel::LATEST.into()));
         group.deliver(at, Event::Measured(SMALL));
     }
     group.run_for_ms(100);

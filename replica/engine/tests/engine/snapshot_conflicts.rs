@@ -3,7 +3,7 @@
 
 use lockstep_consensus::{ChangeRefusal, Reject};
 use lockstep_engine::{Answer, EngineOptions, Event, Operation, PeerMessage, StateDoubt};
-use lockstep_machine::{ChunkSizes, SpillOptions, VolumeSizes};
+use lockstep_machine::{ChunkSizes, SpillOptions, VolumeSizes, try_reading};
 use lockstep_types::kv::KvRequest;
 use lockstep_types::{Change, Command, Digest, Epoch, Height, SnapshotRef};
 
@@ -16,7 +16,7 @@ const KEY: &str = "account";
 /// Returns the stored value of `key`, if the replica offers its state to clients.
 fn served(group: &Group, replica: u32, key: &str) -> Option<Vec<u8>> {
     let state = group.running(replica).engine.state()?;
-    Some(state.store().get(key.as_bytes()).expect("the key exists").to_vec())
+    try_reading(|| state.store().get(key.as_bytes()).expect("the key exists").to_vec()).ok()
 }
 
 /// Flips a bit of the value of `key` in a replica's memory, and returns the correct value.

@@ -36,14 +36,17 @@ impl Executor {
         self.missed_level = FeatureLevel::BASE;
     }
 
-    /// Asks for shares of the session table once a client has lost its session while the table is at least half full.
+    /// Asks for a fairer session table once a client has lost its session. Shares matter in a table that is at least half
+    /// full, and those of the unused sessions only in a full one.
     pub(super) fn note_lost_sessions(&mut self, verdicts: &[Verdict]) {
-        if self.system.level() >= FeatureLevel::SHARES {
-            return;
-        }
-        let is_half_full = self.sessions.percent_used(self.quota().table_bytes()) >= 50;
-        if is_half_full && verdicts.iter().any(|verdict| matches!(verdict, Verdict::Decided(Outcome::Evicted))) {
-            self.missed_level = FeatureLevel::SHARES;
+        let level = self.system.level();
+        let (wanted, is_crowded) = if level < FeatureLevel::SHARES {
+            (FeatureLevel::SHARES, self.sessions.percent_used(self.quota().table_bytes()) >= 50)
+        } else {
+            (FeatureLevel::NEWCOMERS, level < FeatureLevel::NEWCOMERS && self.sessions.is_full())
+        };
+        if is_crowded && verdicts.iter().any(|verdict| matches!(verdict, Verdict::Decided(Outcome::Evicted))) {
+            self.missed_level = wanted;
         }
     }
 

@@ -336,7 +336,7 @@ impl Executor {
         let evicted = if tally.import_began {
             self.sessions.evict_all()
         } else {
-            self.sessions.evict(self.quota().table_bytes())
+            self.sessions.evict(self.quota().table_bytes(), self.system.level())
         };
         if self.system.knows_sessions() {
             for session in &evicted {

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::source::Source;
-use lockstep_types::{Height, Invalid, Outcome, SessionId};
+use lockstep_types::{FeatureLevel, Height, Invalid, Outcome, SessionId};
 
 use greed::Greedy;
 use planted::inject;
@@ -101,8 +101,7 @@ impl Sessions {
     /// sessions were opened. Such an open may be a replay, and enough of those would evict a session before its first
     /// use.
     pub fn is_stale_open(&self, nonce: &[u8; 16], seen: Height) -> bool {
-        let is_full = self.live.len() as u64 >= u64::from(self.sessions_max);
-        if !is_full || self.by_nonce.contains_key(nonce) {
+        if !self.is_full() || self.by_nonce.contains_key(nonce) {
             return false;
         }
         // Ids ascend with the log, so the recent sessions are the last ones.
@@ -214,9 +213,10 @@ impl Sessions {
     ///   [`Sessions::newcomers_max`] of them, and then the least recently used.
     /// - If the cached replies are too large, it evicts the least recently used. Unused sessions have no replies.
     ///
-    /// In both cases, the sessions of a source that holds more than half of the table go first. `table_bytes` is a
+    /// In both cases, the sessions of a source that holds more than half of the table go first. From
+    /// [`FeatureLevel::NEWCOMERS`] on, an unused session counts only against the other unused ones. `table_bytes` is a
     /// further limit on the cached replies.
-    pub fn evict(&mut self, table_bytes: u64) -> Vec<SessionId> {
+    pub fn evict(&mut self, table_bytes: u64, level: FeatureLevel) -> Vec<SessionId> {
         let mut victims = Vec::new();
         let reply_bytes_max = self.reply_bytes_max.min(table_bytes);
         if !self.too_many() && self.reply_bytes <= reply_bytes_max {
@@ -226,13 +226,16 @@ impl Sessions {
         // Sort the sessions only when a limit is exceeded. Maintaining an LRU order would slow down every request.
         // Both heaps yield the lowest rank first, and within a rank the oldest session or the oldest use.
         let greedy = self.greedy(reply_bytes_max);
+        // If the whole table counted, another client's abandoned newcomers would stay for ever, while each new session
+        // of a large client would be evicted before its first request.
+        let greedy_newcomers = (level >= FeatureLevel::NEWCOMERS).then(|| self.greedy_among_newcomers());
+        let greedy_newcomers = greedy_newcomers.as_ref().unwrap_or(&greedy);
         let mut newcomers = BinaryHeap::new();
         let mut used = BinaryHeap::with_capacity(self.live.len());
         for (session, live) in &self.live {
-            let rank = greedy.eviction_rank(live.source);
             match live.last_use {
-                None => newcomers.push(Reverse((rank, *session))),
-                Some(last_use) => used.push(Reverse(((rank, last_use), *session))),
+                None => newcomers.push(Reverse((greedy_newcomers.eviction_rank(live.source), *session))),
+                Some(last_use) => used.push(Reverse(((greedy.eviction_rank(live.source), last_use), *session))),
             }
         }
 
@@ -264,6 +267,18 @@ impl Sessions {
             Some((live.source?, amount))
         });
         Greedy::among(holdings.collect(), limit)
+    }
+
+    /// Returns the client that holds more than half of the unused sessions, if there is one.
+    fn greedy_among_newcomers(&self) -> Greedy {
+        let newcomers: Vec<&Arc<Session>> = self.live.values().filter(|live| live.last_use.is_none()).collect();
+        let holdings = newcomers.iter().filter_map(|live| Some((live.source?, 1)));
+        Greedy::among(holdings.collect(), newcomers.len() as u64)
+    }
+
+    /// Returns true if the next new session evicts another.
+    pub fn is_full(&self) -> bool {
+        self.live.len() as u64 >= u64::from(self.sessions_max)
     }
 
     /// Evicts all sessions, and returns them in order.

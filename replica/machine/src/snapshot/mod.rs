@@ -34,7 +34,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use lockstep_types::codec::Writer;
-use lockstep_types::{Digest, Height, SessionId};
+use lockstep_types::{Digest, FeatureLevel, Height, SessionId};
 
 pub use base::Rebase;
 use chunker::Chunker;
@@ -48,7 +48,7 @@ use crate::sessions::{Answer, Session, Sessions};
 use crate::store::{FrozenStore, Scan, Store, Stored, Value};
 
 /// The newest version of the chunk format.
-const FORMAT: u16 = 6;
+const FORMAT: u16 = FeatureLevel::LATEST.get();
 
 const HEAD: u8 = 1;
 const SESSIONS: u8 = 2;

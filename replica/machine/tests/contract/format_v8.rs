@@ -29,7 +29,7 @@ fn deliveries() -> Sandbox {
     service
 }
 
-fn check_state(frozen: &Fixtures, state: &Executor) {
+pub fn check_state(frozen: &Fixtures, state: &Executor) {
     check_snapshot(frozen, state, |chunks| restore(chunks).unwrap());
 }
 

@@ -122,9 +122,9 @@ fn built_in_machine_needs_a_feature_level_for_keys() {
 }
 
 #[test]
-#[should_panic(expected = "the service uses feature level 7, but this release supports only 6")]
+#[should_panic(expected = "the service uses feature level 8, but this release supports only 7")]
 fn level_of_a_later_release_makes_the_block_unavailable() {
-    service().block(&[Command::SetFeatureLevel { level: FeatureLevel::new(7) }]);
+    service().block(&[Command::SetFeatureLevel { level: FeatureLevel::new(8) }]);
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod format_v4;
 mod format_v5;
 mod format_v7;
 mod format_v8;
+mod format_v9;
 mod idempotency;
 mod import;
 mod inbox;

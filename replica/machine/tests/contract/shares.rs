@@ -73,6 +73,46 @@ fn client_with_many_sessions_loses_its_own() {
     assert!(execute(&mut service, idle, 2, "nothing"));
 }
 
+/// Returns a full table in which client 1 has abandoned all the room for unused sessions, and client 2 uses the rest.
+fn table_with_abandoned_newcomers(level: FeatureLevel) -> Sandbox {
+    let mut service = service();
+    service.raise_level(level);
+    let abandoned = Genesis::SESSIONS_MAX / 8;
+    for connection in 0..Genesis::SESSIONS_MAX {
+        if connection < abandoned {
+            open(&mut service, (1, connection));
+        } else {
+            let session = open(&mut service, (2, connection));
+            assert!(execute(&mut service, session, 1, "nothing"));
+        }
+    }
+    service
+}
+
+#[test]
+fn abandoned_sessions_do_not_keep_a_large_client_from_opening_one() {
+    let mut service = table_with_abandoned_newcomers(FeatureLevel::DEADLINES);
+    assert_eq!(service.executor().wanted_level(), FeatureLevel::BASE);
+    let session = open(&mut service, (2, 0));
+    assert!(!execute(&mut service, session, 1, "nothing"), "the rule of level 6 must not change");
+    assert_eq!(service.executor().wanted_level(), FeatureLevel::NEWCOMERS);
+
+    service.raise_level(FeatureLevel::NEWCOMERS);
+    service.restart().unwrap();
+    let sessions = [0, 1, 2].map(|connection| open(&mut service, (2, connection)));
+    assert!(sessions.iter().all(|session| execute(&mut service, *session, 1, "nothing")));
+}
+
+#[test]
+fn flood_of_opens_spares_the_new_session_of_another_client() {
+    let mut service = table_with_abandoned_newcomers(FeatureLevel::NEWCOMERS);
+    let session = open(&mut service, (3, 0));
+    for connection in 0..Genesis::SESSIONS_MAX / 4 {
+        open(&mut service, (1, connection));
+    }
+    assert!(execute(&mut service, session, 1, "nothing"));
+}
+
 #[test]
 fn closed_session_leaves_no_source_behind() {
     let mut service = service();

@@ -13,7 +13,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use lockstep_replica_ingress::token::AdminToken;
 use lockstep_replica_net::client_limits::LimitOptions;
 use lockstep_tls::{Guests, Port};
-use lockstep_types::FaultModel;
+use lockstep_types::{FaultModel, FeatureLevel};
 use lockstep_wire::limits;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
@@ -136,6 +136,10 @@ pub struct Args {
     /// same value on all replicas
     #[arg(long, env = "LOCKSTEP_ELECTION_MS", value_name = "MS", default_value_t = 500)]
     pub election_ms: u64,
+
+    /// Use no feature that this older release lacks, so that the service can go back to it. Set it on all replicas
+    #[arg(long, env = "LOCKSTEP_COMPATIBLE_WITH", value_name = "RELEASE", value_parser = level_of_release)]
+    pub compatible_with: Option<FeatureLevel>,
 
     /// Maximum number of client connections. A low limit on open files reduces it. Further connections can only make
     /// admin calls and health checks [default: by the memory limit; 10240 with 2 GiB]
@@ -302,6 +306,10 @@ fn any(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
 }
 
+fn level_of_release(release: &str) -> Result<FeatureLevel, &'static str> {
+    FeatureLevel::shared_with(release).ok_or("expected a release from 0.1.3 on, such as 0.1.3")
+}
+
 impl Default for Args {
     fn default() -> Self {
         Args {
@@ -326,6 +334,7 @@ impl Default for Args {
             log_format: LogFormat::Text,
             heartbeat_ms: 50,
             election_ms: 500,
+            compatible_with: None,
             max_connections: None,
             client_memory_bytes: None,
             max_streams: None,

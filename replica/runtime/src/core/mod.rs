@@ -303,7 +303,7 @@ impl<D: Disk> Core<D> {
                 Control::CheckPeer(peer, reply) => {
                     let admitted = self.engine.admit_peer(now, peer.replica, peer.report);
                     if admitted.is_ok() {
-                        self.engine.handle(now, Event::PeerConnected(peer.slot, peer.supported));
+                        self.engine.handle(now, Event::PeerConnected(peer.slot, peer.levels));
                         if peer.has_express_lane {
                             self.engine.handle(now, Event::ExpressOpened(peer.slot));
                         }

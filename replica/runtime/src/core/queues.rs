@@ -18,7 +18,7 @@ use lockstep_engine::{
 use lockstep_proof::{EpochChange, Verified};
 use lockstep_replica_ingress::queue::{ClientBatch, CoreStopped, share};
 use lockstep_replica_ingress::replica::{Inspection, Published};
-use lockstep_types::{Change, Digest, Epoch, FeatureLevel, Height, NotReadyCode, ReplicaId, SessionId, Slot};
+use lockstep_types::{AnnouncedLevels, Change, Digest, Epoch, Height, NotReadyCode, ReplicaId, SessionId, Slot};
 use lockstep_wal::BatchSeq;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Sleep;
@@ -80,8 +80,7 @@ pub(crate) struct PeerProcess {
     pub slot: Slot,
     pub replica: ReplicaId,
     pub report: BootReport,
-    /// The highest feature level that the process supports.
-    pub supported: FeatureLevel,
+    pub levels: AnnouncedLevels,
     pub has_express_lane: bool,
 }
 

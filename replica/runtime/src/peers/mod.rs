@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use lockstep_engine::{BootReport, MembershipStatus, Outgoing, Rollback};
 use lockstep_proof::PublicKey;
-use lockstep_types::{Configuration, FeatureLevel, ReplicaId, ServiceId, Slot};
+use lockstep_types::{AnnouncedLevels, Configuration, FeatureLevel, ReplicaId, ServiceId, Slot};
 use lockstep_wire::{Leader, convert as wire, v1};
 use thiserror::Error;
 
@@ -70,6 +70,8 @@ pub(crate) struct Peers {
     metrics: Arc<Metrics>,
     /// The highest feature level that this replica has applied.
     level: AtomicU16,
+    /// The highest level to which this replica lets the service rise.
+    permitted_level: FeatureLevel,
     members: Mutex<Members>,
     send_queues: Mutex<BTreeMap<Slot, Arc<SendQueue>>>,
     info: Mutex<BTreeMap<Slot, PeerInfo>>,
@@ -144,6 +146,13 @@ pub(crate) enum HelloError {
     Malformed(#[from] lockstep_wire::WireError),
 }
 
+fn announced_levels(hello: &v1::PeerHello) -> AnnouncedLevels {
+    let level = |number: u32| FeatureLevel::new(u16::try_from(number).unwrap_or(u16::MAX));
+    // A release that predates feature levels leaves the field at 0, and supports the base level.
+    let levels = AnnouncedLevels::from(level(hello.supported_level).max(FeatureLevel::BASE));
+    if hello.permitted_level == 0 { levels } else { levels.held_at(level(hello.permitted_level)) }
+}
+
 impl From<HelloError> for tonic::Status {
     fn from(error: HelloError) -> Self {
         match error {
@@ -193,6 +202,7 @@ impl Peers {
             addresses,
             metrics,
             level: AtomicU16::new(FeatureLevel::BASE.get()),
+            permitted_level: FeatureLevel::LATEST,
             members: Mutex::new(Members::of(first)),
             send_queues: Mutex::default(),
             info: Mutex::new(info),
@@ -201,6 +211,11 @@ impl Peers {
             reached: Mutex::default(),
             admission,
         }
+    }
+
+    /// Tells the peers that this replica lets the service rise only to `level`.
+    pub fn permitting(self, level: FeatureLevel) -> Self {
+        Peers { permitted_level: level, ..self }
     }
 
     pub fn byzantine(&self) -> Option<&ByzantinePeers> {
@@ -365,7 +380,7 @@ impl Peers {
     /// streams repeat this check for each frame.
     pub fn check_peer(&self, peer: &PeerProcess) -> Result<(), HelloError> {
         let level = self.level();
-        let PeerProcess { slot, replica, supported, .. } = *peer;
+        let PeerProcess { slot, replica, levels: AnnouncedLevels { supported, .. }, .. } = *peer;
         if !self.admission.trusts_peers() && lock(&self.members).newest().is_removed(slot) {
             return Err(HelloError::Removed { replica, slot, service: self.service });
         }
@@ -419,6 +434,7 @@ impl Peers {
             start: self.report.nonce,
             holds: Some(convert::encode_mark(self.report.at_boot)),
             supported_level: FeatureLevel::LATEST.get().into(),
+            permitted_level: self.permitted_level.get().into(),
             direct_address: String::new(),
             has_express_lane: true,
             express: Vec::new(),
@@ -445,10 +461,8 @@ impl Peers {
         let slot = self.admission.slot_of(&lock(&self.members), self.service, replica, hello)?;
         let at_boot = convert::decode_mark("holds", hello.holds)?;
         let report = BootReport { boot: hello.boot, nonce: hello.start, at_boot };
-        let stated_level = FeatureLevel::new(u16::try_from(hello.supported_level).unwrap_or(u16::MAX));
-        // A release that predates feature levels leaves the field at 0, and supports the base level.
-        let supported = stated_level.max(FeatureLevel::BASE);
-        let peer = PeerProcess { slot, replica, report, supported, has_express_lane: hello.has_express_lane };
+        let levels = announced_levels(hello);
+        let peer = PeerProcess { slot, replica, report, levels, has_express_lane: hello.has_express_lane };
         self.check_peer(&peer)?;
         Ok(Remote::Member(peer))
     }

@@ -178,7 +178,7 @@ fn uncommitted_slot_assignment_does_not_block_hello() {
 fn old_release_is_refused_once_the_level_is_raised() {
     let (peers, old) = (peers(), v1::PeerHello { supported_level: 0, ..hello_of(2) });
     let Ok(Remote::Member(peer)) = peers.identify(&old) else { panic!("expected a member") };
-    assert_eq!((peer.supported, peers.hello().protocol_version), (FeatureLevel::BASE, 1));
+    assert_eq!((peer.levels.supported, peers.hello().protocol_version), (FeatureLevel::BASE, 1));
 
     peers.raise_level(FeatureLevel::MACHINES);
     peers.raise_level(FeatureLevel::BASE);

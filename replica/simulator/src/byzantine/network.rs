@@ -233,7 +233,7 @@ impl World {
         let processes = (self.hosts[from].process, self.hosts[to].process);
         let now = self.hosts[to].local(self.now);
         if self.network.connected.insert((from, to), processes) != Some(processes) {
-            let connected = EngineEvent::PeerConnected(self.hosts[from].name.slot, FeatureLevel::LATEST);
+            let connected = EngineEvent::PeerConnected(self.hosts[from].name.slot, FeatureLevel::LATEST.into());
             self.process(to).engine.handle(now, connected);
             if self.plan.has_express_lanes {
                 let opened = EngineEvent::ExpressOpened(self.hosts[from].name.slot);

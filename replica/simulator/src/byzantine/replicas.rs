@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use lockstep_engine::{Cause, DivergenceStatus, Engine, EngineOptions, Identity, Output, StartError};
 use lockstep_faulty::{Faulty, Setup};
-use lockstep_types::LogTime;
+use lockstep_types::{FeatureLevel, LogTime};
 
 use super::host::Process;
 use super::machine::TimerMachine;
@@ -66,6 +66,7 @@ impl World {
             scrub_pause: 6 * SECOND,
             announces_commits: false,
             read_threads: EngineOptions::default().read_threads,
+            permitted_level: FeatureLevel::LATEST,
             machine: Some(Arc::new(TimerMachine { runs_inline: plan.byzantine.task.is_none(), timers })),
             signer: Some(Arc::clone(&host.signer)),
         };

@@ -220,7 +220,7 @@ impl World {
         let Some(receiver) = &mut self.hosts[to].running else { return };
         if receiver.connected.insert(from, process) != Some(process) {
             receiver.engine.admit_peer(now, id, report).expect("no volume is rolled back");
-            receiver.engine.handle(now, EngineEvent::PeerConnected(slot(from), FeatureLevel::LATEST));
+            receiver.engine.handle(now, EngineEvent::PeerConnected(slot(from), FeatureLevel::LATEST.into()));
             receiver.engine.handle(now, EngineEvent::ExpressOpened(slot(from)));
         }
     }

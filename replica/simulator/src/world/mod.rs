@@ -66,8 +66,8 @@ use lockstep_session::{
 use lockstep_types::command::is_repeatable;
 use lockstep_types::kv::{Expected, KvReply, KvRequest, TransactionReply};
 use lockstep_types::{
-    Change, Command, Configuration, Epoch, FaultModel, Genesis, Height, LogTime, Outcome as LogOutcome, ReplicaId,
-    ServiceId, Slot, View,
+    Change, Command, Configuration, Epoch, FaultModel, FeatureLevel, Genesis, Height, LogTime, Outcome as LogOutcome,
+    ReplicaId, ServiceId, Slot, View,
 };
 use lockstep_wal::{BatchSeq, CommitError, Disk as _, WalId, Writer, is_segment};
 

@@ -343,6 +343,7 @@ impl World {
             scrub_pause: 6 * self.plan.second,
             announces_commits: self.plan.etcd.is_some(),
             read_threads: EngineOptions::default().read_threads,
+            permitted_level: FeatureLevel::LATEST,
             machine: Some(self.new_machine(replica)),
             signer: None,
         };

@@ -207,7 +207,7 @@ impl World {
         let State::Up { engine, .. } = &mut self.hosts[to].state else { return Ok(false) };
         match engine.admit_peer(now, id, report) {
             Ok(()) => {
-                engine.handle(now, EngineEvent::PeerConnected(slot(from), level));
+                engine.handle(now, EngineEvent::PeerConnected(slot(from), level.into()));
                 if self.plan.has_express_lanes {
                     engine.handle(now, EngineEvent::ExpressOpened(slot(from)));
                 }

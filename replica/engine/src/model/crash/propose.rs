@@ -169,7 +169,8 @@ impl Crash {
         }
 
         // The wish for level 6 may hide one for level 5, which members of the previous release can have.
-        let highest = if plan.needs_large_states { FeatureLevel::LARGE_STATES } else { state.wanted_level };
+        let for_size = if plan.needs_large_states { FeatureLevel::LARGE_STATES } else { FeatureLevel::BASE };
+        let highest = state.wanted_level.max(for_size);
         for wanted in [highest, state.wanted_level.min(FeatureLevel::CLOCKS)] {
             if allows(wanted) {
                 return level.max(wanted);

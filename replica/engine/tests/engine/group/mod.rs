@@ -228,7 +228,7 @@ impl Group {
         for peer in peers.into_iter().map(slot) {
             let others = self.hosts.iter_mut().filter(|(other, _)| **other != peer);
             for up in others.filter_map(|(_, host)| host.up.as_mut()) {
-                up.engine.handle(self.now, Event::PeerConnected(peer, FeatureLevel::LATEST));
+                up.engine.handle(self.now, Event::PeerConnected(peer, FeatureLevel::LATEST.into()));
             }
         }
     }
