@@ -3596,6 +3596,35 @@ spec:
                   rule: "!has(self.trustBundle) || has(self.secrets)"
                 - message: "serviceName applies only to your own certificates: set secrets too, or remove it"
                   rule: "!has(self.serviceName) || has(self.secrets)"
+              upgrade:
+                description: >-
+                  Holds a rollout after some replicas, and the feature level at that of an older
+                  release.
+                nullable: true
+                properties:
+                  canaryReplicas:
+                    description: |-
+                      The number of pods that a rollout replaces, from the highest ordinal down. The others keep their image and
+                      settings until you raise or remove this field, unless they cannot run or Kubernetes recreates them. With 0, no
+                      rollout starts. Of several sites, only the first has canaries. By default, a rollout replaces all pods.
+                    format: int32
+                    nullable: true
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: canaryReplicas must be from 0 to 10; omit it to replace all pods
+                      rule: self >= 0 && self <= 10
+                  compatibleWith:
+                    description: |-
+                      The release to which the service must be able to go back: 0.1.3 or 0.1.4. The service then stays at or below the
+                      feature level of that release, and lacks what a higher level adds. The field cannot lower a level that the service
+                      already has. A change restarts the replicas one at a time. By default, the service raises its level by itself.
+                    maxLength: 16
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: compatibleWith must be 0.1.3 or 0.1.4; omit it to let the feature level rise
+                      rule: self in ['0.1.3', '0.1.4']
+                type: object
               web:
                 description: |-
                   If set, even to {}, the replicas serve users and guests on port 7403, behind the Service NAME-web. In the
@@ -4123,6 +4152,7 @@ spec:
                   properties:
                     pod:
                       description: The pod that runs the member. Absent if none is known.
+                      maxLength: 128
                       nullable: true
                       type: string
                     replicaId:
@@ -4141,6 +4171,7 @@ spec:
                   - replicaId
                   - slot
                   type: object
+                maxItems: 32
                 type: array
                 x-kubernetes-list-map-keys:
                 - replicaId
@@ -4539,8 +4570,11 @@ spec:
             each of its spec.replicas
           rule: "!has(self.spec.site) || self.spec.site.sites.exists(site, site.name == self.spec.site.name && site.addresses.size() >= self.spec.replicas) && self.spec.replicas >= 0"
         - fieldPath: .spec.site
+          message: "other sites have voters, so spec.site must stay and list them: apply this site's own manifest from lockstep sites; to do without another site, first set spec.site.leaving there, or remove its voters if it is lost"
+          rule: "!has(oldSelf.spec.site) || !has(oldSelf.status) || !has(oldSelf.status.members) || (has(self.spec.site) && self.spec.site.sites == oldSelf.spec.site.sites) || !oldSelf.status.members.exists(member, !(has(member.standby) && member.standby) && has(member.pod) && member.pod.contains('/')) || (has(self.spec.site) && oldSelf.status.members.exists(member, !(has(member.standby) && member.standby) && has(member.pod) && self.spec.site.sites.exists(site, member.pod.startsWith(site.name + '/'))))"
+        - fieldPath: .spec.site
           message: "each pod of this site needs its address: lower spec.replicas first, and remove the address once its pod is gone"
-          rule: "!has(self.spec.site) || !has(oldSelf.status) || !has(oldSelf.status.replicas) || (has(oldSelf.spec.site) && self.spec.site.sites == oldSelf.spec.site.sites) || self.spec.site.sites.all(site, site.name != self.spec.site.name || site.addresses.size() >= oldSelf.status.replicas)"
+          rule: "!has(self.spec.site) || !has(oldSelf.status) || !has(oldSelf.status.replicas) || (has(oldSelf.spec.site) && self.spec.site.sites == oldSelf.spec.site.sites) || self.spec.site.sites.all(site, site.name != self.spec.site.name || site.addresses.size() >= oldSelf.status.replicas) || ((!has(oldSelf.spec.site) || oldSelf.spec.site.sites.size() == 1) && has(oldSelf.status.members) && oldSelf.status.members.exists(member, has(member.pod) && member.pod.contains('/')) && self.spec.site.sites.all(site, site.name != self.spec.site.name || site.addresses.size() >= oldSelf.status.members.filter(member, has(member.pod) && !member.pod.contains('/')).size()))"
         - fieldPath: .spec.site
           message: "spec.site cannot be combined with spec.restore: restore the service in one cluster, and then replace the field"
           rule: "!has(self.spec.site) || !has(self.spec.restore)"

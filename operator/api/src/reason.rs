@@ -67,7 +67,7 @@ reasons! {
     }
     "The resource and its pods" {
         InvalidSpec: "The spec violates a rule; possible only if the CRD is older or was bypassed."
-            => "Correct it and upgrade the CRD.",
+            => "Correct it and upgrade the CRD. At a site, apply the site's own manifest.",
         Unreadable: "The resource itself does not decode."
             => "Correct it, or install the CRD of this release.",
         GenesisUnreadable: "`status.genesis` was edited and does not decode."

@@ -79,6 +79,7 @@ impl ReplicaOptions {
         let consensus = spec.consensus.clone().unwrap_or_default();
         let etcd = spec.etcd.clone().unwrap_or_default();
         let client_limits = spec.client_limits.clone().unwrap_or_default();
+        let upgrade = spec.upgrade.clone().unwrap_or_default();
         let is_byzantine = spec.fault_model == FaultModel::Byzantine;
 
         let mut variables = Vec::new();
@@ -91,6 +92,7 @@ impl ReplicaOptions {
         push_if_set(&mut variables, "max-streams", client_limits.streams_per_connection);
         push_if_set(&mut variables, "max-watchers", client_limits.event_streams);
         push_if_set(&mut variables, "client-memory-bytes", client_limits.memory_bytes()?);
+        push_if_set(&mut variables, "compatible-with", upgrade.compatible_with);
 
         // These flags are omitted at their default values, so that images that predate them still start.
         let mut flags = Vec::new();

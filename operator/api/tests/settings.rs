@@ -1,5 +1,5 @@
-//! Tests for the rules of `spec.service`, `spec.consensus`, `spec.clientLimits` and `spec.pod.securityContext`, and for
-//! correcting `spec.storage`.
+//! Tests for the rules of `spec.service`, `spec.consensus`, `spec.upgrade`, `spec.clientLimits` and
+//! `spec.pod.securityContext`, and for correcting `spec.storage`.
 
 use lockstep_api::resource::{self, ReplicatedService, Status};
 use lockstep_api::rules;
@@ -16,6 +16,8 @@ fn valid_settings_are_accepted() {
         "service: {}",
         "consensus: {electionTimeoutMs: 200}",
         "consensus: {preferredLeaderZone: eu-west-1a}",
+        "upgrade: {canaryReplicas: 0, compatibleWith: 0.1.3}",
+        concat!("upgrade: {compatibleWith: ", env!("CARGO_PKG_VERSION"), "}"),
         "clientLimits: {}",
         "clientLimits: {connections: 1, streamsPerConnection: 1, eventStreams: 1, memory: 67108864}",
         "clientLimits: {connections: 1000000, streamsPerConnection: 1000000, eventStreams: 65535, memory: 8Gi}",
@@ -36,6 +38,8 @@ fn invalid_settings_name_their_rule() {
         ("consensus: {electionTimeoutMs: 199}", rules::ELECTION_TIMEOUT),
         ("consensus: {preferredLeaderZone: ''}", rules::LEADER_ZONE),
         ("consensus: {preferredLeaderZone: 'a,b'}", rules::LEADER_ZONE),
+        ("upgrade: {canaryReplicas: -1}", rules::CANARY_REPLICAS),
+        ("upgrade: {compatibleWith: 0.1.30}", rules::COMPATIBLE_WITH),
         ("clientLimits: {connections: 0}", rules::CLIENT_CONNECTIONS),
         ("clientLimits: {connections: 1000001}", rules::CLIENT_CONNECTIONS),
         ("clientLimits: {streamsPerConnection: 0}", rules::CLIENT_STREAMS),

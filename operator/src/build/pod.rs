@@ -355,6 +355,8 @@ mod tests {
         let plain = include_str!("../../../examples/kv.yaml").replace("KeyValue", "Etcd");
         let slow = service(&format!("{plain}  consensus: {{electionTimeoutMs: 2000}}"));
         assert_eq!(added(&slow), ["LOCKSTEP_ELECTION_MS=2000"]);
+        let held = service(&format!("{plain}  upgrade: {{canaryReplicas: 1, compatibleWith: 0.1.3}}"));
+        assert_eq!(added(&held), ["LOCKSTEP_COMPATIBLE_WITH=0.1.3"]);
         let limits = "connections: 9, streamsPerConnection: 8, eventStreams: 7, memory: 64Mi";
         assert_eq!(
             added(&service(&format!("{plain}  clientLimits: {{{limits}}}"))),

@@ -259,7 +259,7 @@ fn conditions(
         (Decision::Act(action), None) => action.progress(service),
         (Decision::Wait(wait), _) => (wait.reason(), wait.describe(service)),
         (Decision::Refuse(refusal), _) => (refusal.reason(), refusal.describe(service)),
-        (Decision::Converged, _) => (Reason::Converged, "nothing to do".to_owned()),
+        (Decision::Converged, _) => (Reason::Converged, describe_converged(service, observed)),
     };
 
     let summary = Summary { service, observed, decision, reason, message, voters, quorum, ready, bootstrapping };
@@ -446,6 +446,16 @@ fn is_bootstrapping(service: &Service, decision: &Decision, now: &Time) -> bool 
     let since = previous.condition(PROGRESSING).map(|condition| &condition.last_transition_time);
     let is_recent = since.is_none_or(|since| now.0.as_second() - since.0.as_second() <= BOOTSTRAP_SECONDS);
     was_bootstrapping && is_recent && matches!(decision, Decision::Act(_) | Decision::Wait(_))
+}
+
+/// Returns the message for a service that is as its spec demands, which may include a held rollout.
+fn describe_converged(service: &Service, observed: &Observed) -> String {
+    let held_ordinals = observed.outdated().into_iter().filter(|ordinal| service.holds_pod(*ordinal));
+    let held: Vec<String> = held_ordinals.map(|ordinal| service.pod_name(ordinal)).collect();
+    if held.is_empty() {
+        return "nothing to do".to_owned();
+    }
+    format!("the rollout is held before {}; to finish it, remove spec.upgrade.canaryReplicas", held.join(", "))
 }
 
 /// Returns the number of voters. While the replicas report no membership, the status has a later one than the genesis.

@@ -138,11 +138,10 @@ fn applies_only_client_service(service: &Service, decision: &Decision) -> bool {
     drifted.iter().all(|(key, _)| key.is_client_service_of(&service.name))
 }
 
-/// Returns true if all pods within `spec.replicas` have the current template. That is unknown, and the result is false,
-/// until the StatefulSet controller has processed the latest spec.
+/// Returns true if all pods within `spec.replicas` have the current template, or are held. That is unknown, and the
+/// result is false, until the StatefulSet controller has processed the latest spec.
 pub fn is_current(service: &Service, observed: &Observed) -> bool {
-    observed.revision.as_ref().is_some_and(|revision| revision.up_to_date)
-        && observed.outdated().iter().all(|ordinal| *ordinal >= service.replicas)
+    observed.revision.as_ref().is_some_and(|revision| revision.up_to_date) && rollout::due(service, observed).is_empty()
 }
 
 /// Returns true if a voter is ready with the template of the `desired` StatefulSet. To replace settings that have

@@ -12,6 +12,10 @@
 //! pod. In a Byzantine service, that pod may be faulty instead. The rollout therefore continues past one
 //! [straggler](Observed::straggler), but only while a quorum stays ready.
 //!
+//! With `spec.upgrade.canaryReplicas`, steps 2 to 4 skip the [held](Service::holds_pod) pods, and the service has
+//! converged once the canaries run. Step 1 does not, because a held pod that Kubernetes has recreated may be stuck with
+//! a template that has been taken back.
+//!
 //! A single voter has no pod to spare, so a [`Hold`](super::hold::Hold) keeps it until a trial pod has started.
 //!
 //! Unhealthy pods are not always updated first. Without a quorum, a replica that was ready before may be the one that
@@ -77,11 +81,18 @@ fn template_fails(genesis: &Genesis, observed: &Observed) -> bool {
         && updated_voters.iter().all(|ordinal| !observed.is_ready(*ordinal, genesis))
 }
 
+/// Returns the outdated pods that should get the current template. Those that are being scaled away or held should not.
+pub fn due(service: &Service, observed: &Observed) -> Vec<usize> {
+    let mut outdated = observed.outdated();
+    outdated.retain(|ordinal| *ordinal < service.replicas && !service.holds_pod(*ordinal));
+    outdated
+}
+
 /// Returns the next step of a rollout, or `None` if no pod needs to be replaced.
 pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: &History) -> Option<Decision> {
-    // Skip pods that are being scaled away, and retired replicas, which a restart does not help.
-    let mut outdated = observed.outdated();
-    outdated.retain(|ordinal| *ordinal < service.replicas && !observed.has_retired(*ordinal));
+    // A restart does not help a retired replica.
+    let mut outdated = due(service, observed);
+    outdated.retain(|ordinal| !observed.has_retired(*ordinal));
     if outdated.is_empty() {
         return None;
     }

@@ -47,7 +47,8 @@ fn subject<'a>(service: &Service, observed: &'a Observed) -> Option<Subject<'a>>
     if !has_one_ready_voter || service.is_stopped() {
         return None;
     }
-    let ordinal = observed.outdated().into_iter().find(|ordinal| observed.is_ready(*ordinal, genesis))?;
+    let is_due = |ordinal: &usize| observed.is_ready(*ordinal, genesis) && !service.holds_pod(*ordinal);
+    let ordinal = observed.outdated().into_iter().find(is_due)?;
     Some(Subject { ordinal, revision: &observed.revision.as_ref()?.update_revision })
 }
 

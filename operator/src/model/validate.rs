@@ -66,6 +66,8 @@ pub struct Service {
     /// The settings of the machine Etcd. They are empty for other machines.
     pub etcd: EtcdSettings,
     pub consensus: ConsensusSettings,
+    /// The number of pods that a rollout may replace, if that is limited.
+    pub canary_replicas: Option<usize>,
     /// The limits on the clients of each replica.
     pub client_limits: ClientLimits,
     /// `client_limits.memory` in bytes.
@@ -132,6 +134,18 @@ impl Service {
     /// Returns true if the spec asks for no pods.
     pub fn is_stopped(&self) -> bool {
         self.replicas == 0 && !self.is_leaving()
+    }
+
+    /// Returns true if `spec.upgrade.canaryReplicas` keeps a rollout from replacing this pod.
+    ///
+    /// The canaries are the highest ordinals, as in a StatefulSet's partition. Since they are always the same pods, a
+    /// corrected or a reverted template reaches them without a further change of the spec.
+    pub fn holds_pod(&self, ordinal: usize) -> bool {
+        let Some(canaries) = self.canary_replicas else { return false };
+        // All sites have the same manifest, and a canary at each could be every replica of the service.
+        let is_later_site = self.site.as_ref().is_some_and(|site| site.sites[0].name != site.name);
+        let first_canary = if is_later_site { self.replicas } else { self.replicas.saturating_sub(canaries) };
+        ordinal < first_canary
     }
 
     /// Returns true if this is a site of a Byzantine service, which believes no single other site.
@@ -330,6 +344,7 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         destinations,
         transition,
         consensus: spec.consensus.clone().unwrap_or_default(),
+        canary_replicas: spec.upgrade.as_ref().and_then(|upgrade| upgrade.canary_replicas?.try_into().ok()),
         client_memory_bytes: client_limits.memory_bytes().map_err(invalid_field)?,
         client_limits,
         etcd: spec.etcd.clone().unwrap_or_default(),

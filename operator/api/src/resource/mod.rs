@@ -19,6 +19,7 @@ mod spec;
 mod status;
 mod store;
 mod tls;
+mod upgrade;
 mod wasm;
 mod web;
 
@@ -45,6 +46,7 @@ pub use tls::{
     BundleKind, ClientCertificate, NetworkPolicySettings, TlsLevel, TlsMode, TlsSecrets, TlsSettings, TlsStatus,
     TrustBundle, admin_tls_secret, ca_secret, replica_hosts, replica_tls_secret,
 };
+pub use upgrade::UpgradeSettings;
 pub use wasm::{ConfigMapKey, Limits, Oci, Wasm};
 pub use web::{IssuerStatus, WebIssuer, WebSettings, WebStatus};
 

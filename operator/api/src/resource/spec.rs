@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ClientLimits, ConsensusSettings, EtcdSettings, FaultModel, NetworkPolicySettings, PodSettings, ServiceSettings,
-    Status, TlsSettings, Wasm,
+    Status, TlsSettings, UpgradeSettings, Wasm,
 };
 use crate::quantity::Amount;
 use crate::spec::{ImagePullPolicy, Snapshots, Storage};
@@ -128,6 +128,10 @@ pub struct Spec {
     /// restarts the replicas one at a time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_limits: Option<ClientLimits>,
+
+    /// Holds a rollout after some replicas, and the feature level at that of an older release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeSettings>,
 
     /// The volumes that hold each replica's log and snapshots.
     pub storage: Storage,

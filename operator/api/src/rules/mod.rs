@@ -122,6 +122,12 @@ pub const LEADER_ZONE_CRASH_ONLY: Rule = (
     "self.spec.faultModel != 'Byzantine' || !has(self.spec.consensus) || !has(self.spec.consensus.preferredLeaderZone)",
     "preferredLeaderZone needs faultModel Crash: the voters of a Byzantine service lead in a fixed order; remove it",
 );
+/// Limits the range of `spec.upgrade.canaryReplicas`.
+pub const CANARY_REPLICAS: Rule =
+    ("self >= 0 && self <= 10", "canaryReplicas must be from 0 to 10; omit it to replace all pods");
+/// Lists the releases for `spec.upgrade.compatibleWith`. A pattern would let a typo hold nothing.
+pub const COMPATIBLE_WITH: Rule =
+    ("self in ['0.1.3', '0.1.4']", "compatibleWith must be 0.1.3 or 0.1.4; omit it to let the feature level rise");
 /// Limits the range of `spec.clientLimits.connections`.
 pub const CLIENT_CONNECTIONS: Rule =
     ("self >= 1 && self <= 1000000", "connections must be from 1 to 1000000; omit it for the automatic limit");

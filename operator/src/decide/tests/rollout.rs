@@ -25,6 +25,25 @@ fn followers_go_first_and_the_leader_after_a_transfer() {
 }
 
 #[test]
+fn held_rollout_replaces_only_the_canary_in_both_directions() {
+    let held = |canaries| Service { canary_replicas: Some(canaries), ..with_genesis(example()) };
+    table(
+        &held(1),
+        &[
+            (&[(Ready, O), (Leader, O), (Ready, O)], "evict 2"),
+            (&[(Ready, O), (Ready, O), (Leader, O)], "transfer 2→0"),
+            (&[(Ready, O), (Leader, O), (Ready, N)], "converged"),
+            // Without the hold, this pod would get the template at once.
+            (&[(NotReady, O), (Leader, O), (Ready, N)], "wait NotReady"),
+            // The spec has its earlier template again.
+            (&[(Ready, N), (Leader, N), (Ready, O)], "evict 2"),
+        ],
+    );
+    table(&held(0), &[(&[(Ready, O), (Leader, O), (Ready, O)], "converged")]);
+    table(&held(10), &[(&[(Ready, O), (Leader, O), (Ready, N)], "evict 0")]);
+}
+
+#[test]
 fn leadership_passes_over_a_degraded_voter() {
     let service = with_genesis(example());
     let mut cluster = cluster(&service, &[(Ready, N), (Leader, O), (Ready, N)]);

@@ -30,6 +30,7 @@ pub(super) async fn serve(process: &Process) -> Result<v1::StatusResponse, Statu
 pub(crate) async fn fetch(process: &Process, running: &Running, member: Slot) -> Result<StatusReport, Status> {
     check_model(process)?;
     let address = running.peers.address_of(member);
+    // Operators recognise a missing link by these words, because other failures have the same code.
     let address = address
         .ok_or_else(|| Status::unavailable(format!("the replica that relays statuses is not connected to {member}")))?;
     let call = async {
