@@ -134,6 +134,7 @@ fn part_of(service: &Service, decision: &Decision, bootstrapped: bool) -> Option
                 | Wait::NoLeader
                 | Wait::Unsettled
                 | Wait::NoSpareVoter(..)
+                | Wait::Links(_)
                 | Wait::EvictionBlocked(_)
                 | Wait::ReplacementRejected(..)
                 | Wait::Turn(_)

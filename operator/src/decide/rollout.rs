@@ -21,7 +21,7 @@
 //! Unhealthy pods are not always updated first. Without a quorum, a replica that was ready before may be the one that
 //! the quorum needs, so it does not get a template that has failed elsewhere.
 
-use lockstep_types::Genesis;
+use lockstep_types::{Genesis, ReplicaId};
 
 use super::decision::{Action, Decision};
 use super::readiness::not_ready;
@@ -30,6 +30,7 @@ use super::sites;
 use super::wait::Wait;
 use crate::model::history::History;
 use crate::model::memory;
+use crate::model::observed::links::has_connected_quorum;
 use crate::model::observed::{Observed, Pod, Replica};
 use crate::model::site::Place;
 use crate::model::validate::Service;
@@ -201,6 +202,10 @@ fn restart_ready_voter(genesis: &Genesis, observed: &Observed, outdated: &[usize
 
     let Some(leader) = leader else { return Some(Decision::Wait(Wait::NoLeader)) };
     if let Some(follower) = follower {
+        // Only the crash model waits here, because a Byzantine replica could deny its links for ever.
+        if !others_are_connected(genesis, observed, *follower) {
+            return Some(Decision::Wait(Wait::Links(*follower)));
+        }
         return Some(Decision::evict_pod(observed, *follower));
     }
 
@@ -208,6 +213,17 @@ fn restart_ready_voter(genesis: &Genesis, observed: &Observed, outdated: &[usize
     let ordinal = leader.local()?;
     let (to, replica) = observed.successor(|place| place != leader && observed.is_ready_at(place, genesis))?;
     Some(Decision::Act(Action::HandOver { leader: ordinal, to, target: replica.id, plan: None }))
+}
+
+/// Returns true if the ready voters include a quorum that lacks no link, and does not need the pod `ordinal`.
+fn others_are_connected(genesis: &Genesis, observed: &Observed, ordinal: usize) -> bool {
+    let missing = &observed.missing_links.lasting;
+    if missing.is_empty() {
+        return true;
+    }
+    let others = observed.ready_places(genesis).filter(|place| *place != Place::Local(ordinal));
+    let others: Vec<ReplicaId> = others.filter_map(|place| Some(observed.replica_at(place)?.id)).collect();
+    has_connected_quorum(&others, observed.members(genesis).configuration.quorum(), missing)
 }
 
 /// Chooses an outdated pod that responds but is not ready, while other voters are not ready either.

@@ -40,6 +40,8 @@ pub enum Wait {
     Unsettled,
     /// A rollout cannot spare any of this number of voters until these replicas vote as well.
     NoSpareVoter(usize, PodReasons),
+    /// A rollout needs the links without which the other voters are no quorum while this pod restarts.
+    Links(usize),
     /// A disruption budget blocks the eviction of this pod. The operator keeps retrying.
     EvictionBlocked(usize),
     /// The API server would reject the replacement of this pod, with this message. The operator keeps retrying.
@@ -106,6 +108,7 @@ impl Wait {
             | Wait::NoLeader
             | Wait::Unsettled
             | Wait::NoSpareVoter(..)
+            | Wait::Links(_)
             | Wait::EvictionBlocked(_)
             | Wait::ReplacementRejected(..)
             | Wait::Stopped
@@ -132,7 +135,8 @@ impl Wait {
             | Wait::Trial(_)
             | Wait::NoLeader
             | Wait::Unsettled
-            | Wait::NoSpareVoter(..) => Reason::Rolling,
+            | Wait::NoSpareVoter(..)
+            | Wait::Links(_) => Reason::Rolling,
             Wait::EvictionBlocked(_) => Reason::EvictionHeldBack,
             Wait::ReplacementRejected(..) => Reason::PodsRejected,
             Wait::Stopping(_) => Reason::Stopping,
@@ -179,6 +183,11 @@ impl Wait {
                     "replacing pods one by one; {voters} replicas vote and none can be spared, waiting until {more}"
                 )
             }
+            Wait::Links(pod) => format!(
+                "replacing pods one by one; the voters beside {0} are not all connected, so its restart would pause the \
+                 service; repair the links, or delete the pod {0} to accept the pause",
+                service.pod_name(*pod)
+            ),
             Wait::EvictionBlocked(pod) => format!(
                 "replacing pods one by one; a disruption budget blocks the eviction of {}; see kubectl get \
                  poddisruptionbudgets",

@@ -34,13 +34,24 @@ fn held_rollout_replaces_only_the_canary_in_both_directions() {
             (&[(Ready, O), (Ready, O), (Leader, O)], "transfer 2→0"),
             (&[(Ready, O), (Leader, O), (Ready, N)], "converged"),
             // Without the hold, this pod would get the template at once.
-            (&[(NotReady, O), (Leader, O), (Ready, N)], "wait NotReady"),
+            (&[(NotReady, O), (Leader, O), (Ready, N)], "wait ReplicasNotReady"),
             // The spec has its earlier template again.
             (&[(Ready, N), (Leader, N), (Ready, O)], "evict 2"),
         ],
     );
     table(&held(0), &[(&[(Ready, O), (Leader, O), (Ready, O)], "converged")]);
     table(&held(10), &[(&[(Ready, O), (Leader, O), (Ready, N)], "evict 0")]);
+}
+
+#[test]
+fn voter_that_connects_the_others_is_not_restarted() {
+    let service = with_genesis(example());
+    let mut cluster = cluster(&service, &[(Leader, N), (Ready, N), (Ready, O)]);
+    let link = |from, to| crate::model::observed::links::PeerLink { from: id(from), to: id(to) };
+    cluster.missing_links.lasting = [link(1, 2)].into();
+    assert_eq!(summary(&run(&service, &cluster)), "evict 2");
+    cluster.missing_links.lasting = [link(1, 0)].into();
+    assert_eq!(run(&service, &cluster), Decision::Wait(Wait::Links(2)));
 }
 
 #[test]

@@ -20,7 +20,7 @@ const LOAD: [&str; 4] = ["--concurrency", "2", "--rate", "50"];
 /// A restarted replica of the bank compiles its code and replays its log while the other services roll.
 const TELLER_PAUSE: Duration = Duration::from_millis(400);
 /// The feature level to which a Byzantine service moves by itself.
-const BYZANTINE_LEVEL: u16 = 5;
+const BYZANTINE_LEVEL: u16 = 7;
 
 pub async fn run(scope: &Scope) -> Result {
     let outcome = upgrade(scope).await;

@@ -98,7 +98,7 @@ fn dormant_quorum(
     }
     Some(format!(
         "{surviving} of the {} voters still have their data, which is a quorum; start and connect their sites, and \
-         service {} continues; if it cannot, stop the other sites for good, and name them in --lost",
+         service {} continues; if it cannot, stop the other sites permanently, and name them in --lost",
         voters.len(),
         service.name_any()
     ))
@@ -112,7 +112,7 @@ fn newer_data(service: &ReplicatedService, survey: &Survey, chosen: &VolumeRepor
     let own_view = View { round: chosen.view_round, leader_slot: chosen.view_leader };
     let is_ahead = |row: &Row| row.head > chosen.height && (!has_views || row.view == own_view);
     let may_be_ahead = |row: &Row| row.is_head_unknown() || (has_views && row.view > own_view);
-    let give_up = |site: &str| format!("to give up its data, stop that site for good, and pass --lost {site}");
+    let give_up = |site: &str| format!("to give up its data, stop that site permanently, and pass --lost {site}");
 
     let most_advanced = survey.survivors().filter(|(_, row)| is_ahead(row)).max_by_key(|(_, row)| row.head);
     if let Some((site, row)) = most_advanced {
