@@ -419,3 +419,15 @@ fn planted_bug_list_matches_the_hooks() {
     let document = read(&root().join("docs/internals/testing.md")).replace('\n', " ");
     assert!(document.contains(&count), "docs/internals/testing.md does not say that there are {count}");
 }
+
+/// An absolute link works only in the checkout in which it was made.
+#[test]
+fn symbolic_links_are_relative() {
+    let listed = std::process::Command::new("git").arg("ls-files").current_dir(root()).output().expect("git runs");
+    let names = String::from_utf8(listed.stdout).expect("names are UTF-8");
+    let links: Vec<_> = names.lines().filter_map(|name| Some((name, root().join(name).read_link().ok()?))).collect();
+    assert!(!links.is_empty(), "the examples link to the SDKs");
+    for (name, target) in links {
+        assert!(target.is_relative(), "{name} links to {}", target.display());
+    }
+}
