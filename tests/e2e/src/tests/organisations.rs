@@ -82,9 +82,9 @@ impl Organisations {
         // Its operator asks for a quota that would refuse all writes, and then takes its replica away.
         let patch =
             |spec: &str| format!("kubectl --context d patch rsvc ledger --type merge --patch '{{\"spec\": {spec}}}'");
-        self.reader
-            .run(&patch(r#"{"quota": "1Mi", "site": {"sites": [{"name": "d", "addresses": ["d.example"]}]}}"#))
-            .await?;
+        // The API server accepts a false list only if it still has another site that votes.
+        let sites = r#"[{"name": "d", "addresses": ["d.example"]}, {"name": "a", "addresses": ["a.example"]}]"#;
+        self.reader.run(&patch(&format!(r#"{{"quota": "1Mi", "site": {{"sites": {sites}}}}}"#))).await?;
         self.until_condition(0, "SitesAgree", "site d has another").await?;
         self.reader.run(&patch(r#"{"replicas": 0}"#)).await?;
         self.until_condition(0, "Available", "3 of 4").await?;
