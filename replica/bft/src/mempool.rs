@@ -359,7 +359,7 @@ impl Replica {
         self.client_keys.contains(key)
             || self.is_admin(key)
             || self.config().slot_of(key.replica_id()).is_some()
-            || (self.admin.is_founding_council_request(key, frame.requests()) && self.mandate == Mandate::Admin)
+            || (self.admin.is_seated_by(key, frame.requests()) && self.mandate == Mandate::Admin)
     }
 
     /// Sets the keys whose frames are admitted, apart from those of the admin and the members.

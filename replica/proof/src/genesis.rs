@@ -46,7 +46,7 @@ impl AdminPin {
     }
 
     /// Returns true if a frame only gives the service the council that its genesis names, and a member has signed it.
-    pub fn is_founding_council_request(&self, signer: &PublicKey, requests: &[impl AsRef<[u8]>]) -> bool {
+    pub fn is_seated_by(&self, signer: &PublicKey, requests: &[impl AsRef<[u8]>]) -> bool {
         let [request] = requests else { return false };
         if !sets_council(request.as_ref()) {
             return false;

@@ -325,7 +325,7 @@ impl Executor {
         let signer = &frame.signature.signer;
         let has_council = mandate != Mandate::Admin;
         // This takes no sequence number, or one member could use them up before the feature level has a council.
-        if !has_council && admin.is_founding_council_request(signer, &frame.requests) {
+        if !has_council && admin.is_seated_by(signer, &frame.requests) {
             return Authority { client: Some(ADMIN), admin: Ok(()), is_step: false };
         }
 
