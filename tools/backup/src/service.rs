@@ -134,11 +134,9 @@ impl Survey {
         };
         let refusals = errors.iter().filter(is_permanent).count();
         let others = self.voters.len().saturating_sub(refusals);
-        if !self.is_enough(refusals) || self.is_enough(others) {
-            return BackupError::Unavailable(message);
+        if self.is_enough(refusals) && !self.is_enough(others) {
+            return BackupError::Refused(message);
         }
-        let is_denial = |error: &&AdminError| matches!(error, AdminError::Refused { code: Code::PermissionDenied, .. });
-        let denials = errors.iter().filter(is_denial).count();
-        if self.is_enough(denials) { BackupError::NotPermitted(message) } else { BackupError::Refused(message) }
+        BackupError::Unavailable(message)
     }
 }
