@@ -245,9 +245,9 @@ fn snapshot_must_match_the_genesis() {
 fn snapshot_with_later_format_is_rejected() {
     let (genesis, log) = sample();
     let mut head = chunks(&log.executor.freeze(), ChunkSizes::default())[0].to_vec();
-    head[1] = 7;
+    head[1] = 8;
     let error = restore(&genesis, KeyValue, ChunkSizes::default(), &[Bytes::from(head)]).expect_err("a later format");
-    assert!(error.to_string().contains("snapshot has format version 7, this binary reads up to 6"), "{error}");
+    assert!(error.to_string().contains("snapshot has format version 8, this binary reads up to 7"), "{error}");
 }
 
 #[test]
