@@ -67,7 +67,8 @@ fn describe(service: &Service, observed: &Observed, links: &BTreeSet<PeerLink>) 
 
 fn describe_link(service: &Service, observed: &Observed, link: PeerLink) -> String {
     let name = |id: ReplicaId| observed.last_pod_name(service, id).unwrap_or_else(|| format!("replica {id}"));
-    let (from, to) = (name(link.from), name(link.to));
+    let from = name(link.from);
+    let to = name(link.to);
     let address = peer_address(service, &from, &to).unwrap_or_else(|| format!("port {PEER_PORT}"));
     format!("{from} is not connected to {to} at {address}")
 }

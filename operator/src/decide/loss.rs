@@ -1,8 +1,8 @@
 //! Recognizes that a service of several sites has lost so many volumes that no quorum can return.
 //!
-//! A voter counts as lost only if its pod responds with another identity. Silence is no evidence, because a site that
-//! is cut off from a live majority hears the same. Every site applies this rule to the voters of all sites, so those
-//! that reach each other come to the same result.
+//! A voter counts as lost only if its pod responds with another identity. A missing response proves nothing, because a
+//! site that is cut off from a live majority gets none either. Every site applies this rule to the voters of all sites,
+//! so those that reach each other come to the same result.
 
 use lockstep_types::{Genesis, ReplicaId};
 

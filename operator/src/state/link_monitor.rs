@@ -139,7 +139,8 @@ mod tests {
 
     /// Records a verdict on one link at each of these seconds, and returns those at which its outage is lasting.
     fn lasting_at(service: &Service, history: &[(u64, Option<Verdict>)]) -> Vec<u64> {
-        let (start, mut monitor) = (Instant::now(), LinkMonitor::default());
+        let start = Instant::now();
+        let mut monitor = LinkMonitor::default();
         let mut seconds = Vec::new();
         for (second, verdict) in history {
             let verdicts = verdict.iter().map(|verdict| (link(2), *verdict)).collect();
@@ -152,7 +153,8 @@ mod tests {
 
     #[test]
     fn reconnections_and_restarts_are_not_outages() {
-        let (missing, works) = (Some(Missing), Some(Works));
+        let missing = Some(Missing);
+        let works = Some(Works);
         let reconnects = [(0, missing), (29, missing), (30, works), (31, missing), (60, missing)];
         let restarts = [(0, missing), (1, None), (90, missing), (119, missing)];
         for history in [&reconnects[..], &restarts] {
@@ -170,7 +172,8 @@ mod tests {
 
     #[test]
     fn restarted_operator_continues_a_reported_outage() {
-        let (mut service, now) = (example(), at(0));
+        let mut service = example();
+        let now = at(0);
         let mut list = List::new(&[], None, &now);
         list.push(DEGRADED, true, Reason::ReplicasNotConnected, "");
         service.status.conditions = list.finish();
@@ -180,8 +183,11 @@ mod tests {
     #[test]
     fn liar_cannot_keep_the_report_flapping() {
         // For a day, the liar denies one link after the other, and admits all as soon as the outage is reported.
-        let (start, service, mut monitor) = (Instant::now(), byzantine(4), LinkMonitor::default());
-        let (mut outages, mut is_reported) = (0_u8, false);
+        let start = Instant::now();
+        let service = byzantine(4);
+        let mut monitor = LinkMonitor::default();
+        let mut outages = 0_u8;
+        let mut is_reported = false;
         for second in (0..86_400).step_by(5) {
             let denied = (!is_reported).then_some(link(2 + outages % 3));
             let verdict = |link| if Some(link) == denied { Missing } else { Works };
@@ -197,7 +203,9 @@ mod tests {
 
     #[test]
     fn working_link_is_tested_rarely_unless_a_replica_has_restarted() {
-        let (start, service, mut monitor) = (Instant::now(), example(), LinkMonitor::default());
+        let start = Instant::now();
+        let service = example();
+        let mut monitor = LinkMonitor::default();
         let mut reconcile = |second, verdict: Option<Verdict>| {
             let now = start + Duration::from_secs(second);
             let is_tested = verdict.is_some() && monitor.try_test(link(2), now);

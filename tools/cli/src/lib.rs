@@ -19,8 +19,8 @@
 // `println!` panics if standard output is closed, as by `| head`. The functions of `output` return an error instead.
 #![deny(clippy::print_stdout)]
 
-/// Replaces the standard macro in this crate, which panics if standard error is closed, as by `2>&1 | head`. A message
-/// that nobody reads must not stop a command halfway. Unit tests keep the standard one, which is captured.
+/// Replaces the standard macro in this crate, which panics if standard error is closed, as by `2>&1 | head`. An unread
+/// message must not stop a command halfway. Unit tests keep the standard one, which is captured.
 #[cfg(not(test))]
 macro_rules! eprint {
     ($($args:tt)*) => {{

@@ -65,7 +65,8 @@ fn dev_requires_tls_and_commands_find_the_admin_certificate() {
         fails(elsewhere, base, &format!("{line} --timeout 1m --tls {tls}/clients/app"), 4, cause);
     }
     succeeds(elsewhere, base, &format!("backup create --store store --timeout 1m --tls {tls}/admin"));
-    let (other_dir, other_base) = (TempDir::new().unwrap(), ports());
+    let other_dir = TempDir::new().unwrap();
+    let other_base = ports();
     let mut empty = Dev::run(&mut command_of(&resource, &other_dir, other_base, &["--await-restore"]));
     empty.wait_for("waiting to be restored");
     let writer = other_dir.path().join(".lockstep/kv/tls/clients/app").display().to_string();

@@ -199,7 +199,9 @@ mod tests {
             move |_: &_| if counted.fetch_add(1, Ordering::SeqCst) == 0 { body(OLD_PAGE) } else { status(503) };
         let address = serve_with(None, answer).parse().expect("an address");
 
-        let (start, service, mut reports) = (Instant::now(), sender(), Reports::default());
+        let start = Instant::now();
+        let service = sender();
+        let mut reports = Reports::default();
         for (second, unusable, total_calls) in [(0, Some(1), 1), (29, Some(1), 2), (30, None, 2), (59, None, 3)] {
             let report = reports.fetch(&service, address, start + Duration::from_secs(second)).await;
             assert_eq!((report.map(|found| found.len()), calls.load(Ordering::SeqCst)), (unusable, total_calls));

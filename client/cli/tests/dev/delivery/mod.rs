@@ -59,7 +59,8 @@ fn long_byzantine_service_keeps_keys_and_order_through_restarts() {
 
 #[test]
 fn destinations_change_only_with_the_code_of_the_same_resource() {
-    let (old, new) = (Mock::echo(), Mock::echo());
+    let old = Mock::echo();
+    let new = Mock::echo();
     let app = App::new(single(), &[destination("mail", &old.url), destination("pay", &old.url)]);
     let mut dev = app.start();
     let upgrade = |code: &[u8]| {

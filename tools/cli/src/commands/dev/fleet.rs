@@ -474,8 +474,8 @@ async fn next_exit(replicas: &mut [Replica]) -> (usize, io::Result<ExitStatus>) 
     .await
 }
 
-/// Repeats a change for up to `timeout`, even after a refusal. To a client that is final, since the leader refuses a new
-/// feature level while any member is missing. Here all members have just been started, and are about to connect.
+/// Repeats a change for up to `timeout`, even after a refusal. The leader refuses a new feature level while any member
+/// is missing, which is final for a client. Here all members have just been started, and are about to connect.
 pub async fn while_members_connect<F>(timeout: Duration, attempt: impl Fn() -> F) -> Result<(), CliError>
 where
     F: Future<Output = Result<(), CliError>>,
@@ -484,6 +484,7 @@ where
     let deadline = Instant::now() + timeout;
     loop {
         match attempt().await {
+            // The change itself is the only test of whether the leader accepts it yet, so this polls.
             Err(_) if Instant::now() < deadline => tokio::time::sleep(RETRY_PAUSE).await,
             result => return result,
         }

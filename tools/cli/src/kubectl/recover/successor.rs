@@ -40,7 +40,7 @@ impl Successor {
         }
         if spec.site.take().is_some() {
             notes.push(
-                "The new service runs in this cluster alone, and whoever administers it here controls it.".into(),
+                "The new service runs only in this cluster, and this cluster's administrators control it.".into(),
             );
         }
         if let Some(tls) = &mut spec.tls {
