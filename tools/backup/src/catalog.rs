@@ -41,7 +41,7 @@ pub struct Catalog {
     /// The height of the newest backup, if its record is missing or unreadable.
     lost_backup: Option<Height>,
     /// The greatest height that any object names. It stays if damaged objects are left out.
-    newest: Height,
+    pub(crate) newest: Height,
 }
 
 /// Blocks that the archive lacks, although it has later ones.

@@ -88,4 +88,9 @@ impl BackupError {
     pub fn is_transient(&self) -> bool {
         matches!(self, BackupError::Store { .. } | BackupError::LeaseLost(_) | BackupError::Unavailable(_))
     }
+
+    /// Returns whether the credentials of a bucket, or the permissions of a directory, forbid the request.
+    pub(crate) fn is_denial(&self) -> bool {
+        matches!(self, BackupError::Denied { .. })
+    }
 }

@@ -9,6 +9,7 @@
 //! | `store`, `s3` | Buckets and directories |
 //! | `format`, `record`, `segment`, `head`, `choice` | The layout of a store, and its objects |
 //! | `catalog` | What a store holds of a service, and how to reach a height or a time from it |
+//! | `holdings` | Which directories of a store have a service's data, as those of its sites do |
 //! | `lineage` | Which services were restored from which |
 //! | `service`, `snapshot`, `tail` | Reading snapshots and blocks from the replicas |
 //! | `create`, `upload`, `archive` | Writing backups and the archive |
@@ -32,6 +33,7 @@ pub mod etcd;
 mod format;
 mod head;
 mod history;
+mod holdings;
 mod lease;
 mod lineage;
 mod load;
@@ -59,13 +61,14 @@ pub use create::{Created, create};
 pub use error::BackupError;
 pub use format::format_time;
 pub use history::{History, Visitor};
+pub use holdings::{Holding, Holdings, Lifetime, Selected, Unselected};
 pub use lineage::Lineage;
 pub use load::{Loaded, load, machine_of, on_large_stack, wasm_machine};
 pub use progress::Progress;
 pub use prune::{Pruned, Removal, Retention, preview, prune};
-pub use rebuild::{Rebuilt, rebuild};
+pub use rebuild::Rebuilt;
 pub use record::{Backup, Name};
-pub use restore::{Numbering, RestoreError, Restored, Target, restore};
+pub use restore::{Governance, Numbering, RestoreError, Restored, Target, restore};
 pub use s3::Environment;
 pub use scratch::scratch;
 pub use service::{Service, Survey};

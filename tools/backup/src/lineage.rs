@@ -113,7 +113,7 @@ impl Lineage {
     }
 
     /// Returns a service and all that descend from it.
-    fn family(&self, origin: ServiceId) -> BTreeSet<ServiceId> {
+    pub(crate) fn family(&self, origin: ServiceId) -> BTreeSet<ServiceId> {
         let mut family = BTreeSet::from([origin]);
         let mut unvisited = vec![origin];
         while let Some(source) = unvisited.pop() {
@@ -137,6 +137,6 @@ impl Lineage {
 
 /// Returns the time of the newest state. A service that has lost its backups counts as the newest, so that a restore
 /// fails and does not take an older one for it.
-fn end(catalog: &Catalog) -> LogTime {
+pub(crate) fn end(catalog: &Catalog) -> LogTime {
     catalog.ranges().last().map_or(LogTime::from_millis(u64::MAX), |range| range.until)
 }

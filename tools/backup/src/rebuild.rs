@@ -1,17 +1,20 @@
 //! Rebuilds the state for a restore, and finds a way around damaged objects.
 //!
 //! Damage shows only when an object is read. The object is then left out, and the restore is planned again: an earlier
-//! backup and the archive replace a backup, and the segments of a second archiver replace a segment.
+//! backup and the archive replace a backup, the segments of a second archiver replace a segment, and another site's
+//! directory replaces either.
 
-use crate::{BackupError, Catalog, Loaded, Name, Point, Progress, Store, load};
+use crate::{BackupError, Holding, Loaded, Name, Plan, Point, Progress, Store, load};
 
-/// The result of [`rebuild`].
+/// The result of [`Selected::rebuild`](crate::Selected::rebuild).
 #[non_exhaustive]
 pub struct Rebuilt {
     /// The state.
     pub loaded: Loaded,
     /// The backup from which it was rebuilt.
     pub backup: Name,
+    /// The directory that has this backup.
+    pub store: Store,
     /// The errors of the damaged objects that were left out.
     pub damaged: Vec<String>,
     /// Why the state is an earlier one than was requested.
@@ -19,12 +22,8 @@ pub struct Rebuilt {
 }
 
 /// Loads the state at `point`. With `allow_incomplete`, the nearest earlier state will do.
-///
-/// # Errors
-/// As for [`Catalog::plan`] and [`load`]. Damage is an error only if there is no way around it.
-pub async fn rebuild(
-    store: &Store,
-    mut catalog: Catalog,
+pub(crate) async fn rebuild(
+    mut holdings: Vec<Holding>,
     name: Option<&Name>,
     point: Point,
     allow_incomplete: bool,
@@ -33,8 +32,9 @@ pub async fn rebuild(
     let mut damage: Vec<BackupError> = Vec::new();
     loop {
         // If damage has left nothing to plan with, the first damage is the cause to report.
-        let (plan, shortfall) =
-            catalog.nearest(name, point).map_err(|error| damage.first().cloned().unwrap_or(error))?;
+        let (index, plan, shortfall) =
+            nearest(&holdings, name, point).map_err(|error| damage.first().cloned().unwrap_or(error))?;
+        let Holding { store, catalog } = &mut holdings[index];
         let missing = match (shortfall, damage.last()) {
             (Some(cause), Some(error)) => Some(format!("{error}; {cause}")),
             (shortfall, _) => shortfall,
@@ -46,7 +46,7 @@ pub async fn rebuild(
         let error = match load(store, &plan, progress).await {
             Ok(loaded) => {
                 let damaged = damage.iter().map(ToString::to_string).collect();
-                return Ok(Rebuilt { loaded, backup: plan.backup.name, damaged, missing });
+                return Ok(Rebuilt { loaded, backup: plan.backup.name, store: store.clone(), damaged, missing });
             }
             Err(error) => error,
         };
@@ -59,4 +59,23 @@ pub async fn rebuild(
         }
         damage.push(error);
     }
+}
+
+/// Returns the index of the holding that gets nearest to `point`, with its plan and the reason why that falls short.
+/// If none has a plan, the error is that of the first.
+fn nearest(
+    holdings: &[Holding],
+    name: Option<&Name>,
+    point: Point,
+) -> Result<(usize, Plan, Option<String>), BackupError> {
+    let mut plans = Vec::new();
+    let mut errors = Vec::new();
+    for (index, holding) in holdings.iter().enumerate() {
+        match holding.catalog.nearest(name, point) {
+            Ok((plan, shortfall)) => plans.push((index, plan, shortfall)),
+            Err(error) => errors.push(error),
+        }
+    }
+    let best = plans.into_iter().max_by_key(|(_, plan, shortfall)| (shortfall.is_none(), plan.limit.0));
+    best.ok_or_else(|| errors.swap_remove(0))
 }

@@ -119,9 +119,34 @@ impl Store {
 
     /// Returns the services that have objects in the store.
     pub(crate) async fn services(&self) -> Result<Vec<ServiceId>, BackupError> {
-        let listed = self.objects.list_with_delimiter(Some(&self.prefix)).await;
-        let folders = listed.map_err(|error| failed("list", self.url.clone(), &error))?.common_prefixes;
-        Ok(folders.iter().filter_map(|folder| ServiceId::parse(folder.filename()?)).collect())
+        Ok(self.entries().await?.iter().filter_map(|name| ServiceId::parse(name)).collect())
+    }
+
+    /// Returns the directories directly below the store that a site could have, as stores of their own.
+    pub(crate) async fn directories(&self) -> Result<Vec<Store>, BackupError> {
+        let mut names = self.entries().await?;
+        names.retain(|name| is_site_name(name) && ServiceId::parse(name).is_none());
+        names.sort_unstable();
+        Ok(names.iter().map(|name| self.below(name)).collect())
+    }
+
+    pub(crate) fn below(&self, name: &str) -> Store {
+        let prefix = self.prefix.clone().join(name);
+        Store { prefix, url: format!("{}/{name}", self.url), ..self.clone() }
+    }
+
+    /// Returns the names of the folders and directories directly below the store.
+    async fn entries(&self) -> Result<Vec<String>, BackupError> {
+        let folders = match self.objects.list_with_delimiter(Some(&self.prefix)).await {
+            Ok(listed) => listed.common_prefixes,
+            Err(error) if lacks_permission(&error) => {
+                let advice = "check the owner and the mode of the directory";
+                let object = self.url.clone();
+                return Err(BackupError::Denied { action: "list", object, advice, cause: describe(&error) });
+            }
+            Err(error) => return Err(failed("list", self.url.clone(), &error)),
+        };
+        Ok(folders.iter().filter_map(|folder| Some(folder.filename()?.to_owned())).collect())
     }
 
     /// Fails if the store's directory is gone or was replaced. A put would start a new store there unnoticed.
@@ -144,6 +169,12 @@ impl Store {
         let path = self.prefix.clone().join(service.to_string()).join(kind);
         Folder { store: self.clone(), path, relative: format!("{service}/{kind}") }
     }
+}
+
+/// Returns true if `name` has the characters that `spec.site.name` allows.
+fn is_site_name(name: &str) -> bool {
+    let is_allowed = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
+    name.starts_with(|first: char| first.is_ascii_lowercase()) && name.chars().all(is_allowed)
 }
 
 /// Returns the absolute path of a directory, which it creates durably if `create` is set.
@@ -284,7 +315,7 @@ impl Folder {
         work: impl FnOnce(&FilePath) -> io::Result<()> + Send + 'static,
     ) -> Result<(), BackupError> {
         let Some((root, _)) = &self.store.directory else { return Ok(()) };
-        let directory = root.join(&self.relative);
+        let directory = root.join(self.path.as_ref());
         let joined = tokio::task::spawn_blocking(move || work(&directory)).await;
         match joined.unwrap_or_else(|error| Err(error.into())) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -302,6 +333,12 @@ fn failed(action: &'static str, object: String, error: &object_store::Error) -> 
         Some(Failure::Transient(cause)) => BackupError::Store { action, object, cause: cause.clone() },
         None => BackupError::Store { action, object, cause: describe(error) },
     }
+}
+
+/// Returns true if the file system has forbidden the request.
+fn lacks_permission(error: &object_store::Error) -> bool {
+    let cause = causes::innermost(error).downcast_ref::<io::Error>();
+    cause.is_some_and(|cause| cause.kind() == io::ErrorKind::PermissionDenied)
 }
 
 /// Describes the innermost cause of an error. An S3 error document is reduced to its code and its message.

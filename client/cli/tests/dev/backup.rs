@@ -37,6 +37,15 @@ impl Store {
         Store { url: files.display().to_string(), environment: Vec::new(), files }
     }
 
+    /// Returns the directory below this store in which a site keeps its backups.
+    pub fn of_site(&self, site: &str) -> Self {
+        Store {
+            url: format!("{}/{site}", self.url),
+            environment: self.environment.clone(),
+            files: self.files.join(site),
+        }
+    }
+
     /// Returns a `backup` command for this store.
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = crate::program();

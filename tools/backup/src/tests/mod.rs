@@ -3,6 +3,7 @@
 mod catalog;
 pub mod certificates;
 mod frozen;
+mod holdings;
 mod lineage;
 mod races;
 mod replay;

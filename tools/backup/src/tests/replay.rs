@@ -7,8 +7,9 @@ use object_store::memory::InMemory;
 
 use super::*;
 use crate::format::{ARCHIVE, BACKUPS, CHUNKS};
+use crate::rebuild::rebuild;
 use crate::segment::{Segment, SegmentName};
-use crate::{Point, load, rebuild};
+use crate::{Holding, Point, load};
 
 /// Returns an empty block whose log time in milliseconds equals its height.
 fn child(parent: BlockRef) -> Block {
@@ -27,11 +28,11 @@ async fn store_with_backup() -> (Store, Backup) {
     (store, backup)
 }
 
-fn blocks() -> impl Iterator<Item = Block> {
+pub(super) fn blocks() -> impl Iterator<Item = Block> {
     std::iter::successors(Some(child(BlockRef::GENESIS)), |block| Some(child(block.reference())))
 }
 
-async fn back_up(store: &Store, name: &str, height: u64) -> Backup {
+pub(super) async fn back_up(store: &Store, name: &str, height: u64) -> Backup {
     let (mut state, mut backup) = (Executor::new(&genesis()).unwrap(), backup(name, height, ""));
     for block in blocks().take(height as usize) {
         state.apply(block.header(), block.hash(), &[] as &[Bytes]);
@@ -46,7 +47,7 @@ async fn back_up(store: &Store, name: &str, height: u64) -> Backup {
 }
 
 /// Archives a block that was committed between two times.
-async fn archive(store: &Store, block: &Block, [not_before, until]: [u64; 2]) {
+pub(super) async fn archive(store: &Store, block: &Block, [not_before, until]: [u64; 2]) {
     let [not_before, until] = [not_before, until].map(LogTime::from_millis);
     let segment = Segment { not_before, configuration: genesis().configuration(), blocks: vec![block.clone()] };
     let name = SegmentName { after: block.height().prev(), last: block.height(), until };
@@ -101,7 +102,9 @@ async fn damaged_store(archived: &[u64]) -> Store {
 /// Returns the height that a restore reaches and whether it is complete, or else the height that it offers.
 async fn restored(store: &Store, point: Point, allow_incomplete: bool) -> Result<(u64, bool), u64> {
     let catalog = Catalog::read(store, SERVICE).await.unwrap();
-    match rebuild(store, catalog, None, point, allow_incomplete, &Progress::default()).await {
+    match rebuild(vec![Holding { store: store.clone(), catalog }], None, point, allow_incomplete, &Progress::default())
+        .await
+    {
         Ok(rebuilt) => Ok((rebuilt.loaded.state.applied().get(), rebuilt.missing.is_none())),
         Err(BackupError::Incomplete { reachable, .. }) => Err(reachable.get()),
         Err(error) => panic!("{error}"),

@@ -94,6 +94,11 @@ impl StoreOptions {
         open_store(&self.url)
     }
 
+    /// Returns true if the store is a directory that does not exist yet.
+    pub fn is_missing_directory(&self) -> bool {
+        !self.url.starts_with("s3:") && std::path::Path::new(&self.url).try_exists().is_ok_and(|exists| !exists)
+    }
+
     pub fn open_or_create(&self) -> Result<Store, CliError> {
         Ok(Store::open_or_create(&self.url, &variable)?)
     }
@@ -136,6 +141,9 @@ pub(super) struct ListArgs {
     /// List only the backups of the service with this ID.
     #[arg(long = "service", value_name = "ID", value_parser = service_id)]
     pub stored_service: Option<ServiceId>,
+    /// The operator sets the variable to the name of a new resource, and gets a summary that fits a pod's status.
+    #[arg(long, env = "LOCKSTEP_BEFORE_FOUNDING", hide = true, value_name = "NAME")]
+    pub before_founding: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -252,6 +260,10 @@ impl BackupArgs {
                 None
             }
         }
+    }
+
+    pub(crate) fn is_restore(&self) -> bool {
+        matches!(self.command, BackupCommand::Restore(_))
     }
 
     pub(crate) fn service_mut(&mut self) -> Option<&mut ServiceOptions> {

@@ -5,13 +5,15 @@
 //! | [`args`] | the subcommands and their options |
 //! | [`source`] | finds the replicas of the service that is backed up |
 //! | [`mod@write`] | `create`, `archive`, `prune` and `delete` |
-//! | [`read`] | `list`, `verify`, and the choice of a service in the store |
+//! | [`read`] | `list` and `verify` |
+//! | [`search`] | finds the service that a command means, also in the directories of its sites |
 //! | [`restore`] | `restore` |
 //! | [`space`] | warns before a store is full |
 
 mod args;
 mod read;
 mod restore;
+mod search;
 mod source;
 mod space;
 mod write;
@@ -24,7 +26,7 @@ use serde_json::{Value, json};
 
 use args::BackupCommand;
 pub use args::{BackupArgs, open_store};
-pub use read::select;
+pub use search::select;
 pub use source::{Source, find};
 
 use crate::CliError;
@@ -39,7 +41,10 @@ use crate::text::one_line;
 pub async fn run(BackupArgs { output, report, command }: BackupArgs) -> Result<(), CliError> {
     let result = match command {
         BackupCommand::Create(args) => write::create(args).await,
-        BackupCommand::List(args) => read::list(args).await,
+        BackupCommand::List(args) => match &args.before_founding {
+            Some(resource) => search::before_founding(&args, resource).await,
+            None => read::list(args).await,
+        },
         BackupCommand::Verify(args) => read::verify(args).await,
         BackupCommand::Prune(args) => write::prune(args).await,
         BackupCommand::Delete(args) => write::delete(args).await,

@@ -1,14 +1,14 @@
-//! The commands that read a store, `list` and `verify`, and the choice between the services in a store.
+//! The commands that read a store, `list` and `verify`.
 
 use std::ops::RangeInclusive;
 
 use lockstep_backup::chain::StoredChain;
-use lockstep_backup::{Backup, Catalog, Name, Point, Store, format_time};
+use lockstep_backup::{Backup, Catalog, Holdings, Point, format_time};
 use lockstep_types::Height;
 use serde_json::{Value, json};
 
 use super::args::{ListArgs, VerifyArgs};
-use super::{Printed, describe, describe_range, range_lines, show_progress, space, with_advice};
+use super::{Printed, describe, describe_range, range_lines, select, show_progress, space, with_advice};
 use crate::CliError;
 use crate::commands::quota::size;
 use crate::output::completeness::with_completeness;
@@ -25,13 +25,22 @@ pub(super) async fn list(args: ListArgs) -> Result<Printed, CliError> {
         let chain = StoredChain::list(&store, all.service).await?.ranges();
         listings.push(Listing { all, intact, chain });
     }
+    // The operator lists one service every few minutes, and has no use for the directories.
+    let mut directories = Vec::new();
+    if args.stored_service.is_none() {
+        let holdings = Holdings::read(&store, None).await?;
+        directories.extend(holdings.directories().iter().map(|directory| directory.url().to_owned()));
+    }
     drop(spinner);
 
-    let text = if listings.is_empty() {
+    let mut text = if listings.is_empty() {
         format!("{} has no backups", one_line(store.url()))
     } else {
         listings.iter().map(Listing::text).collect::<Vec<_>>().join("\n").trim_end().to_owned()
     };
+    if !directories.is_empty() {
+        text += &format!("\nmore backups, which a restore also finds, are in {}", one_line(directories.join(", ")));
+    }
     // The largest of the services' newest backups serves as an estimate of the next one.
     let next_backup_bytes = listings.iter().filter_map(|listing| listing.all.backups.last()).map(Backup::bytes).max();
     let of_all_services = |part: fn(&Listing) -> Vec<Value>| listings.iter().flat_map(part).collect::<Vec<_>>();
@@ -42,6 +51,7 @@ pub(super) async fn list(args: ListArgs) -> Result<Printed, CliError> {
         "chain": of_all_services(Listing::chain_ranges),
         "unreadable": of_all_services(Listing::unreadable),
         "archives": listings.iter().map(Listing::archive).collect::<Vec<_>>(),
+        "directories": directories,
         "storeNearlyFull": space::check(&store, next_backup_bytes.unwrap_or(0)),
     });
     Ok((text, value))
@@ -167,23 +177,4 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<Printed, CliError> {
         }
     }
     Ok((text, with_completeness(value, None)))
-}
-
-/// Returns the only service that has the backup `name`, or any backup.
-pub fn select(store: &Store, mut catalogs: Vec<Catalog>, name: Option<&Name>) -> Result<Catalog, CliError> {
-    if let Some(name) = name {
-        catalogs.retain(|catalog| catalog.has(name));
-    }
-    let url = one_line(store.url());
-    let named = name.map(|name| format!(" named {name}")).unwrap_or_default();
-    if catalogs.len() > 1 {
-        let services: Vec<String> = catalogs.iter().map(|catalog| catalog.service.to_string()).collect();
-        let services = services.join(", ");
-        return Err(CliError::Usage(format!(
-            "{url} has backups{named} of several services; pass --service with one of {services}"
-        )));
-    }
-    catalogs
-        .pop()
-        .ok_or_else(|| CliError::Failed(format!("{url} has no matching backup{named}; see `lockstep backup list`")))
 }

@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use lockstep_backup::{BackupError, Catalog, Choice, Lineage, Loaded, Point, Rebuilt, Store, format_time};
-use lockstep_types::{Genesis, Height, ServiceId};
+use lockstep_backup::{BackupError, Choice, Loaded, Point, Rebuilt, format_time};
+use lockstep_types::{Genesis, Height};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::args::RestoreArgs;
-use super::{Printed, read, show_progress, source, with_advice};
+use super::search::{self, Search};
+use super::{Printed, show_progress, source, with_advice};
 use crate::CliError;
 use crate::commands::recover;
 use crate::connect::options::ServiceOptions;
+use crate::output::restored_code;
 use crate::text::one_line;
 use crate::view::{Row, agreement};
 
@@ -29,35 +31,24 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
         _ => Point::Newest,
     };
     let follows_successors = args.follow_successors && requested == Point::Newest;
-    // A successor is another service, so following one needs the catalogs of all services.
-    let only_service = if follows_successors { None } else { args.stored_service };
-    let mut catalogs = Catalog::read_all(&store, only_service).await?;
+    let search = Search::read(&store, args.stored_service, follows_successors).await?;
 
     let (rows, genesis) = find_target(options).await?;
     let new = genesis.service;
     let target = recover::target(&ServiceOptions { service_id: Some(new), ..options.clone() }, &args.connection.token)?;
 
-    // By the time of a repeated run, the new service may have its own backups in the store.
-    if catalogs.len() > 1 {
-        catalogs.retain(|catalog| catalog.service != new);
-    }
-    if follows_successors {
-        let successor = Lineage::read(&store).await?.latest(&catalogs, args.stored_service)?;
-        if let Some(latest) = successor.or(args.stored_service) {
-            catalogs.retain(|catalog| catalog.service == latest);
-        }
-    }
-    let catalog = read::select(&store, catalogs, name)?;
-    for backup in &catalog.backups {
+    let selected = search.select(name, new).await?;
+    for backup in selected.catalogs().flat_map(|catalog| &catalog.backups) {
         check_target(&backup.genesis, &genesis)?;
     }
-    let source = catalog.service;
-    let warning = if requested == Point::Newest { staleness_warning(&store, &catalog, new).await } else { None };
+    let source = selected.service;
+    let warning =
+        if requested == Point::Newest { search::staleness_warning(&store, &selected, new).await } else { None };
 
     // An import can continue only with the state that it began with, although the store may have a newer one by now.
     let has_begun = rows.iter().filter_map(|row| row.restore.as_ref()).any(|restore| !restore.source.is_empty());
     let is_repeated = requested == Point::Newest && has_begun;
-    let earlier_choice = if is_repeated { store.choice(source, new).await? } else { None };
+    let earlier_choice = if is_repeated { selected.choice(new).await? } else { None };
     let point = match &earlier_choice {
         Some(choice) => Point::Height(choice.height),
         None => requested,
@@ -68,15 +59,15 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
     }
 
     let progress = show_progress();
-    let rebuilt = lockstep_backup::rebuild(&store, catalog, name, point, allow_incomplete, &progress).await;
-    let Rebuilt { loaded: Loaded { state, time, .. }, backup, damaged, missing, .. } = rebuilt.map_err(refuse)?;
+    let rebuilt = selected.rebuild(name, point, allow_incomplete, &progress).await.map_err(refuse)?;
+    let Rebuilt { loaded: Loaded { state, time, .. }, backup, store: directory, damaged, missing, .. } = rebuilt;
     let height = state.applied();
     let time = format_time(time);
     let missing = missing.or(earlier_choice.and_then(|choice| choice.missing));
 
     // The choice is recorded before the import begins, so that a repeated run finds it.
     if point == Point::Newest
-        && let Err(error) = store.record_choice(source, new, &Choice { height, missing: missing.clone() }).await
+        && let Err(error) = directory.record_choice(source, new, &Choice { height, missing: missing.clone() }).await
     {
         let error = one_line(error.to_string());
         eprintln!("lockstep: warning: {error}; pass --to-height {height} if you have to repeat this restore");
@@ -84,9 +75,12 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
     let report = |done, total| progress.report("importing parts", done, total);
     lockstep_backup::restore(&state, &target, args.numbering.get(), report).await?;
     // The store may be read-only. Without the record, a later restore warns of the new service and does not follow it.
-    let _ = store.record_successor(source, new).await;
+    let _ = directory.record_successor(source, new).await;
 
     let mut text = format!("restored service {source} at height {height} ({time}) as service {new}");
+    if directory.url() != store.url() {
+        text += &format!("\nthe state came from {}", one_line(directory.url()));
+    }
     if let Some(notice) = recover::pause_notice(&state) {
         text += notice;
     }
@@ -96,22 +90,18 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
     if let Some(warning) = &warning {
         text += &format!("\nwarning: {warning}");
     }
-    let value = json!({
+    let mut value = json!({
         "service": new.to_string(),
         "sourceService": source.to_string(),
         "height": height.get(),
         "time": time,
         "backup": backup.as_str(),
+        "store": directory.url(),
         "damaged": damaged,
         "warning": warning,
     });
+    restored_code::add(&state, &mut text, &mut value);
     args.loss.judge((text, value), missing.as_deref(), "pass --allow-incomplete to accept that")
-}
-
-/// Says why the newest state of `source` may not be the newest data. The credentials need not cover other services.
-async fn staleness_warning(store: &Store, source: &Catalog, target: ServiceId) -> Option<String> {
-    let catalogs = Catalog::read_all(store, None).await.ok()?;
-    Lineage::read(store).await.ok()?.staleness_warning(&catalogs, source, target)
 }
 
 fn refuse(error: BackupError) -> CliError {

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::args::{ArchiveArgs, CreateArgs, DeleteArgs, PruneArgs};
 use super::source::Source;
-use super::{Printed, describe, range_lines, read, show_progress, space};
+use super::{Printed, describe, range_lines, select, show_progress, space};
 use crate::CliError;
 use crate::commands::quota::size;
 use crate::output::progress;
@@ -108,7 +108,7 @@ pub(super) async fn prune(args: PruneArgs) -> Result<Printed, CliError> {
 pub(super) async fn delete(args: DeleteArgs) -> Result<Printed, CliError> {
     let store = args.store.open()?;
     let catalogs = Catalog::read_all(&store, args.stored_service).await?;
-    let catalog = read::select(&store, catalogs, args.names.first())?;
+    let catalog = select(&store, catalogs, args.names.first())?;
     remove(&store, catalog.service, &Removal::Named { names: args.names, force: args.force }, args.dry_run).await
 }
 
