@@ -92,7 +92,6 @@ use crate::{resource, rules, schema};
     validation = rules::on_field(rules::site::LISTED, ".spec.site"),
     validation = rules::on_field(rules::site::OTHERS_KEPT, ".spec.site"),
     validation = rules::on_field(rules::site::ADDRESSES_KEPT, ".spec.site"),
-    validation = rules::on_field(rules::site::NO_RESTORE, ".spec.site"),
     validation = rules::on_field(rules::site::NO_LEADER_ZONE, ".spec.site"),
     validation = rules::SIZE_GROWS,
     validation = rules::storage_class_fixed()

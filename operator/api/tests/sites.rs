@@ -39,11 +39,6 @@ fn each_mistake_violates_its_rule() {
         ("['192.0.2.7:64999']", "[]", site::ADDRESSES),
         ("    name: a", "    genesis: x\n    name: a", site::GENESIS),
         ("  site:", "  consensus: {preferredLeaderZone: z}\n  site:", site::NO_LEADER_ZONE),
-        (
-            "  site:",
-            &format!("  restore: {{volume: {{claimName: c, block: {}}}}}\n  site:", "a".repeat(64)),
-            site::NO_RESTORE,
-        ),
     ] {
         let errors = parse(&valid().replace(from, to)).expect_err(to);
         assert!(errors.iter().any(|error| error.ends_with(rule.1)), "{to}: {errors:?}");

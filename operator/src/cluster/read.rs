@@ -1,11 +1,12 @@
-//! Reads single objects, past the watch cache.
+//! Reads objects, past the watch cache.
 
 use std::fmt::Debug;
 
 use k8s_openapi::api::core::v1::Secret;
-use kube::api::Api;
+use kube::api::{Api, ListParams};
 use kube::core::{DeserializeGuard, NamespaceResourceScope};
 use lockstep_api::resource::ReplicatedService;
+use lockstep_types::ServiceId;
 use serde::de::DeserializeOwned;
 
 use crate::cluster::context::Context;
@@ -20,6 +21,14 @@ pub async fn resource(
 ) -> Result<Option<DeserializeGuard<ReplicatedService>>, Error> {
     let api: Api<DeserializeGuard<ReplicatedService>> = Api::namespaced(context.client.clone(), namespace);
     api.get_opt(name).await.map_err(Error::kube("failed to read the resource"))
+}
+
+/// Returns the services that the resources of all namespaces have recorded.
+pub async fn recorded_services(context: &Context) -> Result<Vec<ServiceId>, Error> {
+    let api: Api<DeserializeGuard<ReplicatedService>> = Api::all(context.client.clone());
+    let listed = api.list(&ListParams::default()).await.map_err(Error::kube("failed to list the resources"))?;
+    let resources = listed.items.into_iter().filter_map(|resource| resource.0.ok());
+    Ok(resources.filter_map(|resource| ServiceId::parse(resource.status?.service_id.as_deref()?)).collect())
 }
 
 /// Reads a Secret of the service's namespace. Returns `None` if it does not exist.

@@ -8,6 +8,7 @@
 //! If the volumes already hold a service, the operator adopts its genesis, but only if `spec.serviceId` names it,
 //! they were last used with the same `spec.restore`, or the resource has inherited the StatefulSet that runs it. A
 //! resource also takes the genesis of the service that its other [`sites`] run, or the one in `spec.site.genesis`.
+//! It founds no empty service beside the backups that it has [`stored`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ use super::ownership::service_to_adopt;
 use super::readiness::{not_ready, why_not_ready};
 use super::refusal::Refusal;
 use super::wait::Wait;
-use super::{identity, sites, volumes};
+use super::{identity, sites, stored, volumes};
 use crate::model::history::History;
 use crate::model::observed::{Observed, Replica};
 use crate::model::validate::Service;
@@ -81,14 +82,21 @@ pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fres
 
     match wanted {
         Some(wanted) => adopt(service, observed, &retained, wanted),
-        None => found_service(service, observed, fresh),
+        None => found_service(service, observed, history, fresh),
     }
 }
 
 /// Founds a new service, whose initial voters are the replicas in the first pods.
-fn found_service(service: &Service, observed: &Observed, fresh: ServiceId) -> Decision {
+fn found_service(service: &Service, observed: &Observed, history: &History, fresh: ServiceId) -> Decision {
+    // Every site reports the trouble with its own store, although only the first one founds the service.
+    if let Some(decision) = stored::check_own(service, observed, &history.stored) {
+        return decision;
+    }
     if let Some(wait) = sites::before_founding(service, observed) {
         return Decision::Wait(wait);
+    }
+    if let Some(decision) = stored::check_others(service, observed, &history.stored) {
+        return decision;
     }
 
     // A site may have an even number of replicas. The last one then joins like those of the other sites.

@@ -145,7 +145,9 @@ fn known_service(service: &Service, observed: &Observed) -> Option<ServiceId> {
     if let Some(genesis) = &service.recorded {
         return Some(genesis.service);
     }
-    service.adopt.or_else(|| observed.everywhere().find_map(|(_, replica)| replica.service))
+    // With `spec.restore`, `spec.serviceId` may name the predecessor of the service that the other sites run.
+    let adopted = service.adopt.filter(|_| service.restore.is_none());
+    adopted.or_else(|| observed.everywhere().find_map(|(_, replica)| replica.service))
 }
 
 /// Returns the first difference between our `site` and the one that it lists under `name` and `key`.

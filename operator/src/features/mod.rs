@@ -6,7 +6,8 @@
 //! of that report. Only [`tls`] can end the reconcile, after a failed read or a conflict.
 //!
 //! No feature changes a replica's pod, a claim or a member. One that must hold such a change back gives the decision an
-//! input, as [`tls`] and [`trial`] do. The exceptions are [`labels`] and [`web`], which touch only metadata.
+//! input, as [`tls`], [`trial`] and the [search](backup::search) of the store do. The exceptions are [`labels`] and
+//! [`web`], which touch only metadata.
 
 pub mod backup;
 pub mod code;
@@ -30,10 +31,12 @@ use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::cluster::namespace::Cluster;
 use crate::decide::hold::Hold;
+use crate::decide::stored::store_to_search;
 use crate::decide::{self, Decision, Wait};
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
 use crate::model::proven;
+use crate::model::stored::Stored;
 use crate::model::validate::Service;
 
 /// What the features remember about one service.
@@ -47,6 +50,9 @@ pub struct Features {
     code: code::Driver,
     delivery: delivery::Delivery,
     backup: backup::State,
+    search: backup::search::Search,
+    /// What the search has found in this reconcile.
+    stored: Stored,
     zones: zones::TransferBackoff,
     /// The delay after which a site looks at the others again.
     sites_recheck: Option<Duration>,
@@ -62,6 +68,7 @@ pub struct Prepared {
     pub policy: Option<Problem>,
     pub web: Option<web::Progress>,
     pub labels: Option<Problem>,
+    pub stored: Stored,
 }
 
 impl Prepared {
@@ -100,7 +107,10 @@ impl Features {
         let tls = tls::step(context, resource, service, observed, &mut self.tls).await?;
         if !decide::owns_objects(service, observed) {
             let web = Some(web::Progress::Unchecked);
-            return Ok(Prepared { hold: tls.hold.clone(), tls, policy: None, web, labels: None });
+            self.stored =
+                if store_to_search(service, observed).is_some() { Stored::Searching } else { Stored::Unneeded };
+            let stored = self.stored.clone();
+            return Ok(Prepared { hold: tls.hold.clone(), tls, policy: None, web, labels: None, stored });
         }
 
         let cluster = Cluster { context, service };
@@ -115,7 +125,8 @@ impl Features {
             }
         };
         let labels = labels::step(&cluster, observed).await;
-        Ok(Prepared { tls, hold, policy, web, labels })
+        self.stored = self.search.step(&cluster, observed).await;
+        Ok(Prepared { tls, hold, policy, web, labels, stored: self.stored.clone() })
     }
 
     /// Steps the features that work on a running service.
@@ -129,7 +140,7 @@ impl Features {
         now: Instant,
     ) -> Advanced {
         let is_converged = *decision == Decision::Converged;
-        let sites = sites::step(&Cluster { context, service }, observed, decision).await;
+        let sites = sites::step(&Cluster { context, service }, observed, decision, &self.stored).await;
         self.sites_recheck = sites.as_ref().map(|sites| sites.recheck);
 
         // For the other features, a site that has left is a stopped service.
@@ -147,7 +158,7 @@ impl Features {
         // The restore needs the declared destinations, and the delivery needs the state of the restore. The restore
         // goes first, with what the previous reconcile has declared.
         let was_declared = self.delivery.is_declared(service);
-        let restore = backup::restore::step(context, service, observed, was_declared, &mut self.backup).await;
+        let restore = backup::restore::step(&cluster, observed, &self.stored, was_declared, &mut self.backup).await;
         let is_restoring = restore.as_ref().is_some_and(|restore| restore.is_unfinished());
         let delivery = self.delivery.step(&cluster, observed, self.tls.secrets(), is_restoring, now).await;
 
@@ -174,6 +185,7 @@ impl Features {
             destinations,
             self.delivery.recheck(),
             self.backup.recheck(),
+            self.search.recheck,
             self.zones.recheck(),
             self.web.recheck(),
             self.sites_recheck,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::model::object::ObjectKey;
+use crate::model::stored::Stored;
 
 /// The knowledge that earlier reconciles contribute to the current one.
 ///
@@ -24,4 +25,6 @@ pub struct History {
     pub rollout_limit_reached: bool,
     /// The error of the last action, if it failed and no reconcile has succeeded since.
     pub last_error: Option<String>,
+    /// What the search of the store has found. The search adds it after the other fields are known.
+    pub stored: Stored,
 }

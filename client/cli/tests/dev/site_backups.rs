@@ -4,7 +4,7 @@ use lockstep_tidy::read;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::backup::{Service, Store};
+use crate::backup::{Service, Store, ok, text};
 use crate::support::*;
 
 fn back_up(service: &Service, store: &Store, value: &str) -> Value {

@@ -3,8 +3,8 @@
 //! The work is done by Jobs that run `lockstep backup` from the service's image, so the operator never holds a state
 //! or reads the storage credentials. Each `ReplicatedServiceBackup` goes through up to four Jobs ([`plan`]), whose
 //! results are their pods' termination messages ([`job`]). The [`schedule`] and [`catch_up`] only create such
-//! resources. A further Job checks the [`age`] of the archive, or else the [`store`]. No pod gets a store without
-//! [`access`] to it.
+//! resources. A further Job checks the [`age`] of the archive, or else the [`store`]. Another one
+//! [`search`]es the store before a service is founded. No pod gets a store without [`access`] to it.
 //!
 //! The image may be of an earlier release, so a command gets a newer option only if a newer field asks for it.
 //!
@@ -25,6 +25,7 @@ mod pod;
 pub mod restore;
 mod retention;
 mod schedule;
+pub mod search;
 pub(super) mod status;
 mod store;
 mod task;

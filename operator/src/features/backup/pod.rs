@@ -29,6 +29,9 @@ pub fn template(service: &Service, task: &Task<'_>) -> PodTemplateSpec {
         // An earlier image would reject the option.
         add_variables(&mut pod, &[("LOCKSTEP_FOLLOW_SUCCESSORS", Some("true"))]);
     }
+    if matches!(task, Task::Search { .. }) {
+        add_variables(&mut pod, &[("LOCKSTEP_BEFORE_FOUNDING", Some(&service.name))]);
+    }
     if task.calls_replicas() {
         add_admin(&mut pod, service);
     }

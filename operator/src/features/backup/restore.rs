@@ -7,14 +7,15 @@
 //! `spec.restore` can be corrected after a failure. A misspelt bucket would otherwise cost the resource and its
 //! volumes. The replicas refuse a second import, so a correction cannot mix two states.
 //!
-//! [`model::restore`](crate::model::restore) says what the field means once the service exists.
+//! [`model::restore`](crate::model::restore) says what the field means once the service exists, and
+//! [`decide::stored`](crate::decide::stored) which of several sites runs the Job.
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::resource::{Restore, RestorePhase, RestoreStatus};
 use lockstep_client::StatusReport;
-use lockstep_types::Genesis;
+use lockstep_types::{Genesis, ServiceId};
 use serde_json::json;
 
 use super::job::{self, Found, Progress};
@@ -22,19 +23,23 @@ use super::task::Task;
 use super::{AFTER_STEP, State};
 use crate::build::command_pod::typed;
 use crate::build::restore::{is_awaiting, recorded_phase};
-use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::cluster::namespace::{Cluster, explain};
+use crate::decide::stored::{Yield, before_restoring, starts_empty};
 use crate::model::consent::Shared;
 use crate::model::object::{HASH, annotation, controller};
 use crate::model::observed::Observed;
 use crate::model::problem::quoted;
-use crate::model::restore::{hash, is_fallback_only, is_unsatisfied};
+use crate::model::restore::{hash, is_fallback_only, is_from_own_store, is_unsatisfied};
+use crate::model::stored::Stored;
 use crate::model::validate::Service;
 
 /// The message about a `spec.restore` that comes too late.
 pub const REFUSED: &str =
     "the service existed before, so nothing is restored; revert spec.restore, and restore under another name";
+
+/// The message of sites that have found nothing to restore.
+const STARTS_EMPTY: &str = "no site's store had a backup, so the service started empty";
 
 /// The state of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -88,12 +93,13 @@ fn job_name(service: &Service) -> String {
 ///
 /// The Job starts only once the service `knows_destinations`, because restored timers may send messages at once.
 pub async fn step(
-    context: &Context,
-    service: &Service,
+    cluster: &Cluster<'_>,
     observed: &Observed,
+    stored: &Stored,
     knows_destinations: bool,
     state: &mut State,
 ) -> Option<Report> {
+    let service = cluster.service;
     state.restore_recheck = None;
     let was_completed = recorded_phase(service) == Some(RestorePhase::Completed);
     if was_completed && state.restore_job_is_gone {
@@ -104,11 +110,11 @@ pub async fn step(
     }
 
     let now = crate::cluster::report::now();
-    match run(&Cluster { context, service }, observed, knows_destinations, &now, state).await {
+    match run(cluster, observed, stored, knows_destinations, &now, state).await {
         Ok(report) => Some(report),
         Err(error) => {
             // An error of the API server must not make a running service look as if it waited for its restore.
-            let (known, _) = plan(service, observed, None);
+            let (known, _) = plan(service, observed, stored, None);
             if known.is_unfinished() {
                 Some(Report::stuck(RestorePhase::Pending, explain(&error)))
             } else {
@@ -122,6 +128,7 @@ pub async fn step(
 async fn run(
     cluster: &Cluster<'_>,
     observed: &Observed,
+    stored: &Stored,
     knows_destinations: bool,
     now: &Time,
     state: &mut State,
@@ -129,7 +136,7 @@ async fn run(
     let service = cluster.service;
     let name = job_name(service);
     let found = cluster.job(&name, now).await?;
-    let (report, change) = plan(service, observed, found.as_ref());
+    let (report, change) = plan(service, observed, stored, found.as_ref());
     state.restore_job_is_gone = found.is_none() && recorded_phase(service) == Some(RestorePhase::Completed);
     let recheck = if change.is_some() { Some(AFTER_STEP) } else { found.as_ref().map(Found::recheck) };
 
@@ -193,7 +200,12 @@ fn has_existed(service: &Service, observed: &Observed) -> bool {
 }
 
 /// Returns the state of the restore, and the change to its Job.
-pub fn plan(service: &Service, observed: &Observed, found: Option<&Found>) -> (Report, Option<Change>) {
+pub fn plan(
+    service: &Service,
+    observed: &Observed,
+    stored: &Stored,
+    found: Option<&Found>,
+) -> (Report, Option<Change>) {
     let is_ours = |job: &&Found| controller(&job.metadata).is_some_and(|owner| owner.uid == service.owner.uid);
     let own = found.filter(is_ours);
     let was_completed = recorded_phase(service) == Some(RestorePhase::Completed);
@@ -202,13 +214,21 @@ pub fn plan(service: &Service, observed: &Observed, found: Option<&Found>) -> (R
         _ => return complete(service, own),
     };
 
-    if has_existed(service, observed) || recorded_phase(service) == Some(RestorePhase::Refused) {
+    let recorded_message = service.status.restore.as_ref().and_then(|status| status.message.as_deref());
+    let was_to_start_empty = recorded_message == Some(STARTS_EMPTY);
+    let has_started_empty = was_to_start_empty && service.recorded.is_some() && is_fallback_only(service);
+    if has_started_empty || starts_empty(service, observed, stored) {
+        return (Report::new(RestorePhase::Refused, Some(STARTS_EMPTY.to_owned())), None);
+    }
+    // Until there is a genesis, the sites can still find backups, and restore after all.
+    let was_refused = recorded_phase(service) == Some(RestorePhase::Refused) && service.recorded.is_some();
+    if has_existed(service, observed) || was_refused {
         let is_unsatisfied = !is_fallback_only(service);
         let message =
             if is_unsatisfied { REFUSED } else { "the service has its data, so nothing needs to be restored" };
         return (Report { is_unsatisfied, ..Report::new(RestorePhase::Refused, Some(message.to_owned())) }, None);
     }
-    if restore.manual {
+    if restore.manual || service.is_byzantine_site() {
         // A Job can be left from the spec before a correction.
         let change = own.is_some().then_some(Change::Delete);
         return (await_user(service, observed), change);
@@ -217,7 +237,33 @@ pub fn plan(service: &Service, observed: &Observed, found: Option<&Found>) -> (R
         let message = format!("Job {} belongs to something else; delete it if nothing needs it", job_name(service));
         return (Report::stuck(RestorePhase::Pending, message), None);
     }
-    import(service, observed, restore, own)
+    if own.is_none()
+        && service.recorded.is_some()
+        && let Some(reason) = before_restoring(service, observed, stored)
+    {
+        return match reason {
+            Yield::Waiting(message) => (Report::new(RestorePhase::Pending, Some(message)), None),
+            Yield::Stuck(message) => (Report::stuck(RestorePhase::Pending, message), None),
+        };
+    }
+    import(service, observed, &with_latest_service(service, restore, stored), own)
+}
+
+/// Names the latest of the services that have succeeded each other in a site's own store.
+///
+/// Only the site that ran the last restore has the store's record of it. On another site's volume, the Job would take
+/// the two services for unrelated ones, or not get from the one that the spec names to its successor.
+fn with_latest_service(service: &Service, restore: &Restore, stored: &Stored) -> Restore {
+    let mut restore = restore.clone();
+    let Stored::Backups(backups) = stored else { return restore };
+    let includes_named_service = match &restore.service_id {
+        Some(named) => ServiceId::parse(named).is_some_and(|named| backups.own.contains(&named)),
+        None => true,
+    };
+    if backups.is_succession && includes_named_service && is_from_own_store(service) {
+        restore.service_id = backups.own.first().map(ServiceId::to_string);
+    }
+    restore
 }
 
 /// Records the result of the Job, and deletes the Job once the status has it. Its pod would keep a surviving volume's
@@ -249,7 +295,8 @@ fn complete(service: &Service, job: Option<&Found>) -> (Report, Option<Change>) 
 fn await_user(service: &Service, observed: &Observed) -> Report {
     let command =
         if service.machine == Genesis::ETCD { "import etcd --from URL" } else { "backup restore --store URL" };
-    let command = format!("kubectl lockstep {command} -n {} -s {}", service.namespace, service.name);
+    let approval = if service.is_byzantine_site() { ", which says what the council must approve" } else { "" };
+    let command = format!("kubectl lockstep {command} -n {} -s {}{approval}", service.namespace, service.name);
     let mut imports = observed.details.reports.values().filter_map(|report| report.restore.as_ref());
     let has_begun = imports.any(|import| !import.source.is_empty());
     if has_begun {
@@ -266,8 +313,9 @@ fn import(service: &Service, observed: &Observed, restore: &Restore, job: Option
     let desired = job::build(service, name.clone(), service.owner.clone(), &Task::Restore(restore), None);
     let pending = |message: &str| Report::new(RestorePhase::Pending, Some(message.to_owned()));
     let Some(job) = job else {
-        let all_are_ready = service.recorded.as_ref().is_some_and(|genesis| observed.all_are_ready(genesis));
-        if !all_are_ready {
+        // A site that is still catching up does not know yet whether its service has data.
+        let is_ready = |genesis| observed.all_are_ready(genesis) && observed.ready_here(genesis) > 0;
+        if !service.recorded.as_ref().is_some_and(is_ready) {
             return (pending("waiting until all replicas are ready"), None);
         }
         return (pending("starting the Job"), Some(Change::Start(Box::new(desired))));

@@ -16,6 +16,8 @@ pub enum Task<'a> {
     Replay { store: &'a Store, service: &'a str, from: &'a str },
     /// List what the store has of `service`.
     List { store: &'a Store, service: &'a str },
+    /// Sum up what the store and the directories of its sites have, of `service` or of any.
+    Search { store: &'a Store, service: Option<&'a str> },
     /// Remove the backups of `service` with this `prefix` that are neither among the newest `keep` nor recent.
     Prune { store: &'a Store, service: &'a str, prefix: String, keep: usize, keep_for: Option<&'a str> },
     /// Copy committed blocks until stopped, and with `chain` also their certificates.
@@ -33,6 +35,7 @@ impl Task<'_> {
             | Task::Prune { store, .. }
             | Task::Replay { store, .. }
             | Task::List { store, .. }
+            | Task::Search { store, .. }
             | Task::Archive { store, .. } => Some(store),
             Task::Restore(restore) => restore.store.as_ref(),
         }
@@ -63,6 +66,7 @@ impl Task<'_> {
                 (vec!["backup", "verify", from, "--replay"], vec![("service", given(service))])
             }
             Task::List { service, .. } => (vec!["backup", "list"], vec![("service", given(service))]),
+            Task::Search { service, .. } => (vec!["backup", "list"], vec![("service", service.and_then(given))]),
             Task::Prune { service, prefix, keep, keep_for, .. } => {
                 let options = vec![
                     ("service", given(service)),

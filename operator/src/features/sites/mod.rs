@@ -15,6 +15,7 @@ use crate::cluster::{replicas, report};
 use crate::decide::{self, Decision};
 use crate::model::observed::Observed;
 use crate::model::site::Place;
+use crate::model::stored::Stored;
 pub use status::Progress;
 
 /// The interval of reconciles. No watch event marks a change at another site.
@@ -23,9 +24,14 @@ const STEADY: Duration = Duration::from_secs(5);
 const BUSY: Duration = Duration::from_secs(1);
 
 /// Takes the next steps. Returns `None` if the spec has no site and nothing is left of one.
-pub async fn step(cluster: &Cluster<'_>, observed: &Observed, decision: &Decision) -> Option<Progress> {
+pub async fn step(
+    cluster: &Cluster<'_>,
+    observed: &Observed,
+    decision: &Decision,
+    stored: &Stored,
+) -> Option<Progress> {
     let service = cluster.service;
-    let has_announced = announce(cluster, observed, decision).await;
+    let has_announced = announce(cluster, observed, decision, stored).await;
     // `status.sites` outlives the field until the Services are gone.
     let has_leftovers = !service.status.sites.is_empty() || service.status.members.iter().any(status::is_remote);
     if service.site.is_none() && !has_leftovers {
@@ -40,8 +46,9 @@ pub async fn step(cluster: &Cluster<'_>, observed: &Observed, decision: &Decisio
 }
 
 /// Updates the statement of each local replica. Returns true if one was outdated. A failure only makes the others wait.
-async fn announce(cluster: &Cluster<'_>, observed: &Observed, decision: &Decision) -> bool {
-    let Some(statement) = decide::sites::statement(cluster.service, observed, decision) else { return false };
+async fn announce(cluster: &Cluster<'_>, observed: &Observed, decision: &Decision, stored: &Stored) -> bool {
+    let Some(mut statement) = decide::sites::statement(cluster.service, observed, decision) else { return false };
+    decide::stored::offer(cluster.service, observed, stored).write(&mut statement);
     let mut calls = Vec::new();
     for (ordinal, shown) in observed.sites.local_statements() {
         if *shown == statement {

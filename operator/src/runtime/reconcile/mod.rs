@@ -39,6 +39,7 @@ use crate::cluster::{introductions, read, report};
 use crate::conditions::{self, Report};
 use crate::decide::{self, Action, Decision, Wait};
 use crate::features::{Advanced, Prepared};
+use crate::model::history::History;
 use crate::model::observed::Observed;
 use crate::model::proven;
 use crate::model::validate::{Invalid, Service};
@@ -115,9 +116,11 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     let prepared = state.features.prepare(context, &resource, &service, &observed, now).await;
     let prepared = report_unobserved(context, target, &resource, state.failures(), prepared).await?;
     let for_pods = prepared.for_pods(&service);
-    let Prepared { tls, hold, policy, web, labels } = prepared;
+    let Prepared { tls, hold, policy, web, labels, stored } = prepared;
+    let history = History { stored, ..history };
     let sizing = decide::sizing(&service, &observed);
     let desired = build::build(&for_pods, sizing, observed.stateful_set(), tls.mode.as_ref());
+    let desired = decide::with_held_template(&service, desired, &observed, &history, hold.as_ref());
 
     // 6. Decide. The function is pure, so the id that a new service would get is drawn here.
     let fresh_id = ServiceId::from_bytes(rand::random());

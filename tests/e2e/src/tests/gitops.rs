@@ -12,7 +12,7 @@ use crate::{Result, ensure, wait};
 /// A restore and a backup each need a few pods, one after the other.
 const WITHIN: Duration = Duration::from_secs(180);
 const STORE: &str = "store: {volume: {claimName: backups}}";
-const CLAIM: &str = "apiVersion: v1
+pub const CLAIM: &str = "apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: backups}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 100Mi}}}
@@ -49,7 +49,7 @@ async fn put(scope: &Scope, value: &str) -> Result {
     Plugin { scope }.succeed(&["kv", "put", "-s", "kv", "marker", value]).await.map(drop)
 }
 
-async fn back_up(scope: &Scope, name: &str) -> Result {
+pub async fn back_up(scope: &Scope, name: &str) -> Result {
     let kind = "apiVersion: lockstep.dev/v1alpha1\nkind: ReplicatedServiceBackup";
     scope.apply(&format!("{kind}\nmetadata: {{name: {name}}}\nspec: {{service: kv}}\n")).await?;
     let timeout = format!("--timeout={}s", WITHIN.as_secs());

@@ -34,6 +34,7 @@ pub enum Scenario {
     Survive,
     Deliver,
     Recover,
+    Restore,
 }
 
 async fn until<T>(what: &str, check: impl AsyncFnMut() -> Result<T>) -> Result<T> {
@@ -73,6 +74,7 @@ pub async fn run(scope: &Scope, scenario: Scenario) -> Result {
             Scenario::Survive => sites.survive().await,
             Scenario::Deliver => sites.deliver(scope).await,
             Scenario::Recover => sites.recover().await,
+            Scenario::Restore => sites.restore().await,
         }
     };
     with_scopes(&scopes.each_ref(), test).await
@@ -223,7 +225,7 @@ impl Sites {
         .await
     }
 
-    async fn apply(&mut self, sites: &str) -> Result {
+    pub(super) async fn apply(&mut self, sites: &str) -> Result {
         let apply = "kubectl --context $site apply -f sites/$site.secrets.yaml -f sites/$site.yaml";
         self.reader.run(&format!("for site in {sites}; do {apply}; done")).await.map(drop)
     }

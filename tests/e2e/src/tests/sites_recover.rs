@@ -117,7 +117,7 @@ impl Sites {
     }
 
     /// Returns the addresses of the service with this name at the sites a, b and c.
-    fn endpoints(&self, service: &str) -> String {
+    pub(super) fn endpoints(&self, service: &str) -> String {
         let address = |site: &Service| format!("{service}-site-0.{}.svc:7400", site.scope.namespace);
         self.all[..3].iter().map(address).collect::<Vec<_>>().join(",")
     }

@@ -10,7 +10,7 @@ use crate::cluster::fake_api::{FakeApi, Reply};
 use crate::cluster::namespace::Cluster;
 use crate::conditions::{self, SECURITY_WARNING};
 use crate::decide::Decision;
-use crate::features::backup::{State, archiver, restore};
+use crate::features::backup::{State, archiver};
 use crate::features::security;
 
 const VOLUME: &str = "backup: {store: {volume: {claimName: shared}}, schedule: '@daily', archive: true}";
@@ -56,7 +56,7 @@ async fn restore_reads_only_what_allows_the_service() {
             (vec![("/keys", allowing("kv"))], true),
         ] {
             let (api, observed) = (serving(&objects, &[]), conditions::tests::observed(3));
-            let report = restore::step(&api.context(), &with(field), &observed, true, &mut State::default()).await;
+            let report = restore_step(&api.context(), &with(field), &observed, true, &mut State::default()).await;
             let message = report.and_then(|report| report.status.message).expect("a message");
             assert_eq!(writes(&api) == ["POST jobs"], starts, "{field}: {objects:?}");
             assert_eq!(message.ends_with("/keys allow.lockstep.dev/kv=true -n apps"), !starts, "{message}");

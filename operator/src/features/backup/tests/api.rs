@@ -39,7 +39,7 @@ pub fn writes(api: &FakeApi) -> Vec<String> {
 async fn service_without_backups_causes_no_request() {
     let (api, service, mut state) = (FakeApi::new(|_: &str, _: &str| Reply::Forbidden), with(""), State::default());
     let (context, observed) = (api.context(), Observed::default());
-    assert_eq!(backup::restore::step(&context, &service, &observed, true, &mut state).await, None);
+    assert_eq!(restore_step(&context, &service, &observed, true, &mut state).await, None);
     assert_eq!(backup::step(&context, &service, &observed, false, &mut state).await.health, None);
     assert_eq!(api.requests(), []);
 }
@@ -49,7 +49,7 @@ async fn restore_starts_only_after_the_destinations_are_declared() {
     let (service, observed) = (with("restore: {S3}"), conditions::tests::observed(3));
     for (is_declared, expected) in [(false, &[][..]), (true, &["POST jobs"])] {
         let api = consenting(|_: &str, _: &str| Reply::NotFound);
-        backup::restore::step(&api.context(), &service, &observed, is_declared, &mut State::default()).await;
+        restore_step(&api.context(), &service, &observed, is_declared, &mut State::default()).await;
         assert_eq!(writes(&api), expected);
     }
 }
@@ -65,7 +65,7 @@ async fn idle_backups_do_not_delay_the_next_step_of_a_restore() {
     let context = api.context();
     let observed = conditions::tests::observed(3);
     let mut state = State::default();
-    backup::restore::step(&context, &service, &observed, true, &mut state).await;
+    restore_step(&context, &service, &observed, true, &mut state).await;
     let recheck = state.recheck().expect("the Job has just been created");
     backup::step(&context, &service, &observed, true, &mut state).await;
     assert_eq!(state.recheck(), Some(recheck));

@@ -8,12 +8,18 @@ mod lifecycle;
 mod pods;
 mod restore;
 mod schedule;
+mod search;
 mod store;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::backup::{BackupSpec, ReplicatedServiceBackup as Backup};
 use serde_json::{Value, json};
 
+use super::State;
+use crate::cluster::context::Context;
+use crate::cluster::namespace::Cluster;
+use crate::model::observed::Observed;
+use crate::model::stored::Stored;
 use crate::model::validate::Service;
 use crate::model::validate::tests::{genesis, service};
 
@@ -37,6 +43,17 @@ fn at(clock: &str) -> Time {
 /// Returns a Secret or a claim that the service `user` may use.
 fn allowing(user: &str) -> Value {
     json!({"metadata": {"labels": {format!("allow.lockstep.dev/{user}"): "true"}}})
+}
+
+/// Steps the restore of a service in one cluster.
+async fn restore_step(
+    context: &Context,
+    service: &Service,
+    observed: &Observed,
+    knows_destinations: bool,
+    state: &mut State,
+) -> Option<super::restore::Report> {
+    super::restore::step(&Cluster { context, service }, observed, &Stored::Unneeded, knows_destinations, state).await
 }
 
 fn manual(name: &str, uid: &str) -> Backup {

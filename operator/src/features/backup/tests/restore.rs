@@ -12,8 +12,9 @@ use super::*;
 use crate::build::command_pod::typed;
 use crate::decide::Decision;
 use crate::features::backup::job::{Found, Progress};
-use crate::features::backup::restore::{Change, Report, follow_claim, plan};
+use crate::features::backup::restore::{Change, Report, follow_claim};
 use crate::model::observed::Observed;
+use crate::model::stored::Stored;
 use crate::{build, conditions};
 
 const RESTORE: &str = "restore: {S3, backup: nightly, toTime: '2027-01-15T08:00:00Z'}";
@@ -29,6 +30,10 @@ fn observed(service: &Service, finished: usize) -> Observed {
         observed.details.reports.insert(ordinal, report);
     }
     observed
+}
+
+fn plan(service: &Service, observed: &Observed, found: Option<&Found>) -> (Report, Option<Change>) {
+    crate::features::backup::restore::plan(service, observed, &Stored::Unneeded, found)
 }
 
 fn started(service: &Service) -> Job {

@@ -1,0 +1,178 @@
+//! The Job that finds out what the store has, before a resource without data founds or restores a service.
+//!
+//! [`decide::stored`](crate::decide::stored) says when that is needed, and what follows from the result.
+
+use std::time::Duration;
+
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use lockstep_api::reason::Reason;
+use lockstep_api::resource::Store;
+use lockstep_types::ServiceId;
+use serde_json::Value;
+
+use super::job::{self, Found, Progress};
+use super::task::Task;
+use super::{AFTER_STEP, access};
+use crate::cluster::error::Error;
+use crate::cluster::namespace::{Cluster, explain};
+use crate::cluster::{read, report};
+use crate::decide::stored::store_to_search;
+use crate::model::consent::Shared;
+use crate::model::object::{HASH, annotation, controller};
+use crate::model::observed::Observed;
+use crate::model::problem::Problem;
+use crate::model::restore::is_from_own_store;
+use crate::model::stored::{Backups, Stored};
+use crate::model::validate::Service;
+
+/// The age at which a search is repeated if its result holds the service up, because the user may have changed the store.
+const REPEAT_AFTER: Duration = Duration::from_secs(60);
+/// The time after which Kubernetes deletes a Job that was left behind.
+const LEFT_JOB_SECONDS: i32 = 600;
+
+/// What the operator remembers of the search.
+#[derive(Debug, Default)]
+pub struct Search {
+    /// The hash of the last Job that has ended, and its result. It stands in while that Job is repeated.
+    last: Option<(String, Stored)>,
+    /// True if a Job may exist.
+    has_job: bool,
+    /// The delay after which the search needs its next step.
+    pub recheck: Option<Duration>,
+}
+
+impl Search {
+    /// Takes the next step without waiting for anything, and returns what is known of the store.
+    pub async fn step(&mut self, cluster: &Cluster<'_>, observed: &Observed) -> Stored {
+        self.recheck = None;
+        let name = format!("{}-store-search", cluster.service.name);
+        let Some(store) = store_to_search(cluster.service, observed) else {
+            self.last = None;
+            // The Job's pod would keep the store's claim from being deleted.
+            if self.has_job {
+                self.has_job = cluster.delete::<Job>(&name).await.is_err();
+            }
+            return Stored::Unneeded;
+        };
+        match self.run(cluster, &name, store, &report::now()).await {
+            Ok(stored) => stored,
+            Err(error) => unreadable(Reason::BackupsUnavailable, explain(&error)),
+        }
+    }
+
+    async fn run(&mut self, cluster: &Cluster<'_>, name: &str, store: &Store, now: &Time) -> Result<Stored, Error> {
+        let service = cluster.service;
+        let desired = build(service, name, store);
+        let hash = annotation(&desired.metadata, HASH).expect("a Job has its hash").to_owned();
+        self.last.take_if(|(last_hash, _)| *last_hash != hash);
+        let known = self.last.as_ref().map_or(Stored::Searching, |(_, stored)| stored.clone());
+
+        let Some(job) = cluster.job(name, now).await? else {
+            if let Some(problem) = obstacle(cluster, store).await? {
+                self.recheck = Some(Duration::from_secs(5));
+                return Ok(Stored::Unreadable(problem));
+            }
+            self.has_job = true;
+            cluster.create(&desired).await?;
+            self.recheck = Some(AFTER_STEP);
+            return Ok(known);
+        };
+        let is_ours = controller(&job.metadata).is_some_and(|owner| owner.uid == service.owner.uid);
+        if !is_ours {
+            let message = format!("Job {name} belongs to something else; delete it if nothing needs it");
+            self.recheck = Some(job.recheck());
+            return Ok(unreadable(Reason::NameTaken, message));
+        }
+        self.has_job = true;
+        // A Job with other settings says nothing about the store of the spec.
+        if annotation(&job.metadata, HASH) != Some(&hash) {
+            cluster.delete::<Job>(name).await?;
+            self.recheck = Some(AFTER_STEP);
+            return Ok(Stored::Searching);
+        }
+
+        self.recheck = Some(job.recheck());
+        let Some(mut stored) = result(name, &job) else { return Ok(known) };
+        if service.restore.is_none() {
+            stored = without_other_resources(cluster, stored).await;
+        }
+        self.last = Some((hash, stored.clone()));
+
+        let has_ended = matches!(job.progress, Progress::Succeeded(_) | Progress::Unreported | Progress::Failed(_));
+        let is_restorable = service.restore.is_some() && matches!(stored, Stored::Backups(_));
+        if has_ended && !is_restorable && job.age >= REPEAT_AFTER {
+            cluster.delete::<Job>(name).await?;
+        }
+        Ok(stored)
+    }
+}
+
+fn build(service: &Service, name: &str, store: &Store) -> Job {
+    // In the service's own store, a successor takes the place of the service that the spec names.
+    let named_service = service.restore.as_ref().and_then(|restore| restore.service_id.as_deref());
+    let task = Task::Search { store, service: named_service.filter(|_| !is_from_own_store(service)) };
+    job::build(service, name.to_owned(), service.owner.clone(), &task, Some(LEFT_JOB_SECONDS))
+}
+
+/// Returns why no pod may use the store.
+async fn obstacle(cluster: &Cluster<'_>, store: &Store) -> Result<Option<Problem>, Error> {
+    let shared = Shared::of_store(store);
+    let backup_store = cluster.service.backup.as_ref().map(|settings| &settings.store);
+    match backup_store.filter(|backup_store| Shared::of_store(backup_store) == shared) {
+        // This also labels a new claim.
+        Some(backup_store) => Ok(access::examine(cluster, backup_store).await?.obstacle),
+        None => cluster.lacks_consent(shared).await,
+    }
+}
+
+fn unreadable(reason: Reason, message: String) -> Stored {
+    Stored::Unreadable(Problem { reason, message })
+}
+
+/// Returns what the Job has found so far, or `None` while it runs.
+pub fn result(name: &str, job: &Found) -> Option<Stored> {
+    let cause = match &job.progress {
+        Progress::Running => return None,
+        Progress::Succeeded(report) => return Some(read_report(report)),
+        // An image before 0.1.4 fails on a directory that the first backup has yet to create.
+        Progress::Failed(error) if error.contains("failed to open the directory") && error.contains("(os error 2)") => {
+            return Some(Stored::Nothing);
+        }
+        Progress::Unreported => job::UNREPORTED,
+        Progress::Failed(cause) | Progress::Retrying(cause) | Progress::Stuck { cause, .. } => cause,
+    };
+    Some(unreadable(Reason::StoreDamaged, format!("Job {name} cannot read the store: {cause}")))
+}
+
+/// Reads the summary that `lockstep backup list` writes before a founding.
+fn read_report(report: &Value) -> Stored {
+    let entries = |field: &str| report[field].as_array().into_iter().flatten();
+    if report["own"].is_array() {
+        let Some(newest_millis) = report["newestMillis"].as_u64() else { return Stored::Nothing };
+        let own = entries("own").filter_map(|id| ServiceId::parse(id.as_str()?)).collect();
+        return Stored::Backups(Backups { newest_millis, own, is_succession: entries("succession").count() > 0 });
+    }
+
+    // An image before 0.1.4 lists the store as usual, and may have to shorten its lists.
+    let listed = entries("archives").chain(entries("backups"));
+    let mut own: Vec<ServiceId> = listed.filter_map(|entry| ServiceId::parse(entry["service"].as_str()?)).collect();
+    own.dedup();
+    if own.is_empty() {
+        let message = "the listing of the store is too long for its image to report; upgrade spec.image".to_owned();
+        return if report["truncated"] == true { unreadable(Reason::StoreDamaged, message) } else { Stored::Nothing };
+    }
+    Stored::Backups(Backups { newest_millis: 0, own, is_succession: false })
+}
+
+/// Leaves out the backups of other resources, which may share the store. Their names show that, or else their services
+/// still run in this cluster.
+async fn without_other_resources(cluster: &Cluster<'_>, stored: Stored) -> Stored {
+    let Stored::Backups(mut backups) = stored else { return stored };
+    if !backups.own.is_empty() {
+        // An operator that watches one namespace may not list the others, and then takes no service to be running.
+        let running = read::recorded_services(cluster.context).await.unwrap_or_default();
+        backups.own.retain(|id| !running.contains(id));
+    }
+    if backups.own.is_empty() { Stored::Nothing } else { Stored::Backups(backups) }
+}
