@@ -11,6 +11,7 @@ use lockstep_client::StatusReport;
 use lockstep_client::outbox::{Declaration, Destination};
 use lockstep_client::proof::{PublicKey, SecretKey, Signer};
 use lockstep_types::FaultModel;
+use lockstep_types::outbox::OutboxStatus;
 use lockstep_types::outbox::WORKERS_MAX;
 
 use super::key::KeySecret;
@@ -60,9 +61,17 @@ pub fn is_reported(service: &Service, observed: &Observed) -> bool {
 
 /// Returns the destinations according to the local replica that has applied the most blocks, in the crash model.
 pub fn reported(observed: &Observed) -> Vec<Destination> {
-    let newest = observed.details.reports.values().max_by_key(|report| report.status.applied);
-    let outbox = newest.and_then(|report| report.outbox.as_ref());
-    outbox.map(|outbox| outbox.declaration.destinations.clone()).unwrap_or_default()
+    newest_outbox(observed).map(|outbox| outbox.declaration.destinations.clone()).unwrap_or_default()
+}
+
+/// Returns the obstacle of a pause, according to the same replica.
+pub fn reported_pause(service: &Service, observed: &Observed) -> Option<Problem> {
+    paused(service, newest_outbox(observed)?.is_paused)
+}
+
+fn newest_outbox(observed: &Observed) -> Option<&OutboxStatus> {
+    let newest = observed.details.reports.values().max_by_key(|report| report.status.applied)?;
+    newest.outbox.as_ref()
 }
 
 /// Returns the calls that lead from the declaration that was `found` to that of the spec.

@@ -6,7 +6,8 @@
 //!
 //! The condition Delivering follows the worker's own [`report`] on its destinations.
 //!
-//! Of several sites, only the primary declares and runs a worker. The others check that they could take over.
+//! Of several sites, only the primary declares and runs a worker. The others check that they could take over. They
+//! have no report from the worker, so their condition is never true.
 //!
 //! A service without destinations causes no request. The condition Delivering outlives the last destination until the
 //! worker and the declaration are gone, so that an operator that restarts in between still removes them.
@@ -93,7 +94,9 @@ impl Report for Progress {
                     list.push_unknown(DELIVERING, Reason::WorkerRunning, &message);
                 }
                 WorkerState::Elsewhere(site) => {
-                    list.push(DELIVERING, true, Reason::DeliveredElsewhere, &format!("site {site} delivers"));
+                    let message =
+                        format!("site {site} runs the worker; its condition Delivering says whether it works");
+                    list.push_unknown(DELIVERING, Reason::DeliveredElsewhere, &message);
                 }
             };
         };
@@ -205,10 +208,13 @@ impl Delivery {
         if let Some(obstacle) = sites::settings_obstacle(service, observed) {
             // This site must not change the declaration, but another one may have made it.
             self.declared = declaration::reported(observed);
-            if self.is_declared(service) {
-                return Ok(());
+            if !self.is_declared(service) {
+                return Err(waiting(&format!("the destinations are not declared yet: {obstacle}")));
             }
-            return Err(waiting(&format!("the destinations are not declared yet: {obstacle}")));
+            return match declaration::reported_pause(service, observed) {
+                Some(pause) => Err(pause),
+                None => Ok(()),
+            };
         }
 
         let admin = admin(service, observed)?;

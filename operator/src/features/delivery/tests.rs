@@ -298,3 +298,30 @@ async fn delivering_follows_the_report_of_a_ready_worker() {
     assert!(!delivering(Some(0), &["a"]).await.contains("Secret own"), "the operator has reported it");
     assert!(delivering(None, &[]).await.starts_with("Unknown"));
 }
+
+#[tokio::test]
+async fn site_without_the_worker_reports_a_pause_and_never_claims_delivery() {
+    use lockstep_client::{ReplicaStatus, StatusReport};
+    // Without statements, this site may not apply settings, as if another were the primary.
+    let service = Service { site: Some(Default::default()), recorded: Some(genesis(3)), ..sender(PAYMENTS) };
+    let delivering = async |is_paused: bool| {
+        let mut report = StatusReport::new(ReplicaStatus::unborn(genesis(3).voters[0], 1), None);
+        let outbox = report.outbox.get_or_insert_default();
+        outbox.declaration = Declaration::new(destinations(&service), vec![]);
+        outbox.is_paused = is_paused;
+        let mut seen = observed(3);
+        seen.details.reports.insert(0, report);
+
+        let api = serving(&[]);
+        let cluster = Cluster { context: &api.context(), service: &service };
+        let obstacles = Vec::from_iter(Delivery::default().declare(&cluster, &seen, false).await.err());
+        let progress = Progress { obstacles, is_declared: true, worker: WorkerState::Elsewhere("a".into()) };
+        conditions::status(&sender(PAYMENTS), &seen, &Decision::Converged, None, &[&progress], &at(1))
+    };
+
+    let running = delivering(false).await;
+    assert!(conditions::links::tests::shown(&running, DELIVERING).starts_with("Unknown DeliveredElsewhere: site a"));
+    assert!(conditions::is_ready(&running) && running.condition(conditions::RECONCILING).is_none());
+    let paused = delivering(true).await;
+    assert!(conditions::links::tests::shown(&paused, DELIVERING).starts_with("False DeliveryPaused"));
+}
