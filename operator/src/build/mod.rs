@@ -8,6 +8,7 @@
 //! Changing the pod template restarts the replicas of every service when the operator is upgraded. A test pins the
 //! hashes of the objects, so that this cannot happen by accident.
 
+pub mod canary;
 pub mod command_pod;
 mod metadata;
 mod network;

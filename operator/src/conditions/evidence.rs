@@ -44,7 +44,7 @@ fn describe(service: &Service, observed: &Observed, id: ReplicaId) -> String {
         return format!("replica {id} in {pod} signed conflicting votes; the council can replace it");
     }
     let Some(ordinal) = observed.claim_of(id) else {
-        return format!("replica {id} signed conflicting votes; its volume is gone, so the operator replaces it");
+        return format!("replica {id} signed conflicting votes; its volume is gone, so it is being replaced");
     };
     format!(
         "replica {id} in {} signed conflicting votes; cordon its node if that may be compromised, and once the other \

@@ -18,8 +18,7 @@ const NAMED_MAX: usize = 6;
 
 /// Returns the number of ready voters that may fail. If missing links leave none, the error has them.
 pub fn spare_voters(service: &Service, observed: &Observed, quorum: usize) -> Result<usize, Problem> {
-    let places = service.recorded.iter().flat_map(|genesis| observed.ready_places(genesis));
-    let ready: Vec<ReplicaId> = places.filter_map(|place| Some(observed.replica_at(place)?.id)).collect();
+    let ready = service.recorded.as_ref().map(|genesis| observed.ready_ids(genesis)).unwrap_or_default();
     let missing = &observed.missing_links;
 
     let spare = tolerated_failures(&ready, quorum, &missing.lasting);
@@ -103,7 +102,7 @@ pub mod tests {
     pub fn lasting(links: &[(u8, u8)]) -> MissingLinks {
         let id = |number: u8| ReplicaId::from_bytes([number; 16]);
         let all: BTreeSet<_> = links.iter().map(|&(from, to)| PeerLink { from: id(from), to: id(to) }).collect();
-        MissingLinks { lasting: all.clone(), all }
+        MissingLinks { lasting: all.clone(), all, is_prolonged: false }
     }
 
     /// Returns a condition as "status reason: message".

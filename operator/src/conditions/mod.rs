@@ -455,7 +455,8 @@ fn describe_converged(service: &Service, observed: &Observed) -> String {
     if held.is_empty() {
         return "nothing to do".to_owned();
     }
-    format!("the rollout is held before {}; to finish it, remove spec.upgrade.canaryReplicas", held.join(", "))
+    let scope = if service.site.is_some() { " at every site" } else { "" };
+    format!("the rollout is held before {}; to finish it, remove spec.upgrade.canaryReplicas{scope}", held.join(", "))
 }
 
 /// Returns the number of voters. While the replicas report no membership, the status has a later one than the genesis.

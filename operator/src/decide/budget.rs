@@ -4,8 +4,9 @@ use lockstep_types::{Configuration, FaultModel, Genesis};
 
 use super::ownership::is_inherited;
 use super::placement::blocker;
-use super::sites;
+use super::{rollout, sites};
 use crate::model::observed::Observed;
+use crate::model::observed::links::tolerated_among;
 use crate::model::validate::Service;
 
 /// Returns the number of ready pods that evictions must leave.
@@ -17,6 +18,8 @@ use crate::model::validate::Service;
 /// then the previous voters may be needed, and the replicas that respond may be out of date.
 ///
 /// The ready voters of other sites count toward that quorum, so the budget closes while one of them is down.
+///
+/// Missing links raise the value until every eviction leaves a connected quorum.
 ///
 /// A copy of a replica's pod has all its labels, so no selector excludes it. Each such pod raises the value by one.
 pub fn min_available(service: &Service, observed: &Observed) -> usize {
@@ -42,7 +45,8 @@ pub fn min_available(service: &Service, observed: &Observed) -> usize {
         needed(genesis, voters, standbys > 0)
     };
     let ready_elsewhere = observed.ready(genesis) - observed.ready_here(genesis);
-    let wanted = with_copies(at_all_sites.saturating_sub(ready_elsewhere));
+    let for_quorum = at_all_sites.saturating_sub(ready_elsewhere);
+    let wanted = with_copies(for_quorum.max(needed_for_links(service, genesis, observed)));
 
     match observed.budget {
         Some(current) if blocker(genesis, observed).is_some() => wanted.max(current),
@@ -59,6 +63,32 @@ pub fn least(fault_model: FaultModel, voters: usize) -> usize {
 /// Returns the number of replicas that must stay ready at all sites together.
 fn needed(genesis: &Genesis, voters: usize, may_promote: bool) -> usize {
     if may_promote { genesis.fault_model.quorum(voters) + 1 } else { least(genesis.fault_model, voters) }
+}
+
+/// Returns the number of local voters that must stay ready, whichever the others are, for a connected quorum to remain.
+/// Returns 0 if links are no reason to keep any.
+fn needed_for_links(service: &Service, genesis: &Genesis, observed: &Observed) -> usize {
+    let missing = &observed.missing_links;
+    if missing.lasting.is_empty() {
+        return 0;
+    }
+    let ready = observed.ready_ids(genesis);
+    let quorum = observed.members(genesis).configuration.quorum();
+    if ready.len() <= quorum {
+        return 0;
+    }
+    // A budget cannot single out pods, so a faulty replica that denies its links would keep itself from being evicted.
+    if observed.byzantine.is_some() && missing.is_prolonged {
+        return 0;
+    }
+    // The rollout evicts too, and may be what repairs the links. It chooses a voter that can be spared.
+    if rollout::has_spare_voter(service, genesis, observed) {
+        return 0;
+    }
+
+    let mut local = ready.clone();
+    local.retain(|id| observed.pod_of(*id).is_some());
+    local.len() - tolerated_among(&local, &ready, quorum, &missing.lasting)
 }
 
 /// Returns true if a standby may be promoted before the next reconcile, because it has caught up or does not respond. A

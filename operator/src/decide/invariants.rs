@@ -9,6 +9,7 @@ use lockstep_types::{Change, Genesis};
 use super::decision::{Action, Removal};
 use super::hold::Hold;
 use super::{liveness, placement, sites};
+use crate::model::canary;
 use crate::model::history::History;
 use crate::model::object::Ownership;
 use crate::model::observed::Observed;
@@ -82,6 +83,9 @@ fn check_pod_removal(service: &Service, observed: &Observed, history: &History, 
 
 /// Checks that the voters of a bootstrapped service can afford `action`.
 fn check_voters(service: &Service, genesis: &Genesis, observed: &Observed, action: &Action) {
+    if let Action::ReplacePod { ordinal, .. } = action {
+        debug_assert!(!canary::is_held_back(service, observed, *ordinal), "held pod {ordinal} is replaced");
+    }
     match action {
         Action::ReplacePod { ordinal, by: Removal::Deletion, .. } => {
             debug_assert!(!observed.is_ready(*ordinal, genesis), "ready voter {ordinal} is deleted, and not evicted");

@@ -29,12 +29,13 @@
 //! - Scaling proceeds only while all remaining voters are ready, except to remove a voter that is not ready. A pod or a
 //!   volume is scaled away only after its member has been removed. A single voter scales up only with two standbys.
 //! - The disruption budget allows no eviction that would lose the quorum, even of a voter that is not ready. It shrinks
-//!   only after the membership has.
+//!   only after the membership has. Neither it nor a rollout gives up a voter that a connected quorum needs.
 //! - A pod whose claim is being deleted is kept, and no genesis is recorded while there is one. The exception is the
 //!   operator's own interrupted replacement, which is completed once the other voters form a quorum.
 //! - A pod that does not respond is deleted only once it is confirmed down ([`liveness`]).
 //! - A ready voter is not restarted into a template whose certificate is unusable, and the only voter not into one that
 //!   has not passed a trial ([`hold`]).
+//! - A pod that has the template of a held rollout is not replaced, and returns with that template ([`canary`]).
 //! - Stopping a service changes no membership and deletes no claim.
 //! - An object is adopted only if it has no controller and has this resource's labels.
 //!
@@ -52,6 +53,7 @@
 
 mod bootstrap;
 mod budget;
+mod canary;
 mod change;
 mod decision;
 pub mod hold;
@@ -68,6 +70,7 @@ mod rollout;
 pub mod sites;
 mod stop;
 mod storage;
+pub mod stored;
 mod text;
 mod volumes;
 mod wait;
@@ -81,6 +84,7 @@ use crate::model::observed::{Observed, Owner, Token};
 use crate::model::validate::Service;
 use crate::model::{drift, proven, restore};
 
+pub use canary::with_held_template;
 #[cfg(test)]
 pub use change::Blocker;
 pub use change::{ChangeStep, MemberChange, Purpose};
@@ -124,6 +128,7 @@ pub fn decide(
     {
         decision = with_claim_maintenance(service, observed, history, held);
     }
+    let decision = canary::postpone_replacement(observed, decision);
 
     if cfg!(debug_assertions)
         && let Decision::Act(action) = &decision

@@ -8,7 +8,9 @@ use lockstep_types::NotReadyCode;
 use super::liveness::is_connected_to_leader;
 use super::text::{PodReasons, overdue_pod};
 use super::volumes;
+use crate::model::canary;
 use crate::model::observed::{Observed, Pod};
+use crate::model::problem::WHILE_AVAILABLE;
 use crate::model::validate::Service;
 
 /// Returns the ordinals within `spec.replicas` that fail `is_ready`, with their reasons.
@@ -34,9 +36,24 @@ pub fn why_not_ready(service: &Service, observed: &Observed, ordinal: usize) -> 
         }
         _ if is_stuck_terminating(pod) => Some(overdue_pod(&service.pod_name(ordinal))),
         _ if pod.terminating => Some("terminating".to_owned()),
-        (None, None) => pod.stuck.clone().or_else(|| Some("does not respond".to_owned())),
+        (None, None) => Some(why_silent(service, observed, ordinal)),
+        // A Byzantine replica that says so causes no refusal, so this is the only place for the remedy.
+        (Some(replica), _) if replica.not_ready == Some(NotReadyCode::Retired) => {
+            let cause = describe(NotReadyCode::Retired);
+            Some(format!("{cause}; {WHILE_AVAILABLE}, replace it: {}", service.replace_command(ordinal)))
+        }
         (Some(replica), _) => replica.not_ready.map(|code| describe(code).to_owned()),
     }
+}
+
+/// Returns the reason why the replica of a pod does not respond. A correction of the spec does not reach a held pod.
+fn why_silent(service: &Service, observed: &Observed, ordinal: usize) -> String {
+    let Some(stuck) = &observed.pods[&ordinal].stuck else { return "does not respond".to_owned() };
+    let is_outdated = observed.outdated().contains(&ordinal);
+    if is_outdated && canary::is_held_back(service, observed, ordinal) {
+        return format!("{stuck}; to give it the template of the spec, remove spec.upgrade.canaryReplicas");
+    }
+    stuck.clone()
 }
 
 /// Returns true if the pod is long past its deletion deadline, which usually means that its node is down.

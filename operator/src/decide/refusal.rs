@@ -7,14 +7,11 @@ use std::collections::BTreeSet;
 use lockstep_api::reason::Reason;
 use lockstep_types::{Genesis, ReplicaId, ServiceId};
 
-use super::text::names;
+use super::text::{after_volume_deletion, names};
 use crate::model::object::ObjectKey;
-use crate::model::problem::Problem;
+use crate::model::problem::{Problem, WHILE_AVAILABLE};
 use crate::model::site::site_of;
 use crate::model::validate::Service;
-
-/// The condition for giving up a volume. Without a quorum, no replica replaces it, and a recovery may need its data.
-const WHILE_AVAILABLE: &str = "while the condition Available is true";
 
 /// A situation that needs an administrator. It lasts until the cluster or the resource changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +25,8 @@ pub enum Refusal {
     Tls(Problem),
     /// Another site disagrees about the service or the list of sites.
     Sites(Problem),
+    /// No empty service is founded, because a store has its backups or cannot be searched for them.
+    Store(Problem),
     /// The spec lowers the memory limit so far that the state or one call could exhaust it. This is the message.
     MemoryTooLow(String),
     /// The only replica would not start with the new template. This is what its trial has shown.
@@ -130,7 +129,7 @@ impl Refusal {
     pub fn reason(&self) -> Reason {
         match self {
             Refusal::NameTaken { .. } => Reason::NameTaken,
-            Refusal::Tls(problem) | Refusal::Sites(problem) => problem.reason,
+            Refusal::Tls(problem) | Refusal::Sites(problem) | Refusal::Store(problem) => problem.reason,
             Refusal::MemoryTooLow(_) => Reason::MemoryLimitTooLow,
             Refusal::TrialFailed(_) => Reason::TrialFailed,
             Refusal::TokenMalformed => Reason::TokenMalformed,
@@ -173,7 +172,7 @@ impl Refusal {
                     names(objects.iter().map(ToString::to_string))
                 )
             }
-            Refusal::Tls(problem) | Refusal::Sites(problem) => problem.message.clone(),
+            Refusal::Tls(problem) | Refusal::Sites(problem) | Refusal::Store(problem) => problem.message.clone(),
             Refusal::MemoryTooLow(shortage) => {
                 format!("the pods keep their memory limit, because with the new one {shortage}")
             }
@@ -182,12 +181,18 @@ impl Refusal {
                  {finding}; correct or revert the spec"
             ),
             Refusal::TokenMalformed => format!(
-                "Secret {} has no key \"token\"; delete the Secret and the pods, and the operator creates a new one",
+                "Secret {} has no key \"token\"; delete it, and the operator creates a new one; then delete the pods, \
+                 one at a time",
                 service.token_name()
             ),
             Refusal::AdminKeyMalformed => format!(
                 "Secret {} has no entry key.pem with an Ed25519 key in PEM format; correct it, or delete the Secret, \
                  and the operator creates a new one",
+                service.admin_key_name()
+            ),
+            Refusal::AdminKeyMissing { .. } if service.is_byzantine_site() => format!(
+                "Secret {} does not hold a usable key for this site; restore the Secret, or delete it, and the \
+                 operator creates a new key, which the council must authorize",
                 service.admin_key_name()
             ),
             Refusal::AdminKeyMissing { id } => format!(
@@ -331,9 +336,10 @@ fn replacement_advice(service: &Service, found: &[(usize, ReplicaId)]) -> String
         found.iter().map(|(ordinal, id)| text(*ordinal, *id)).collect::<Vec<_>>().join(", ")
     };
     format!(
-        "{}; {WHILE_AVAILABLE}, delete claim {} and pod {}, and the operator adds a new replica",
+        "{}; {WHILE_AVAILABLE}, delete claim {} and pod {}; {}",
         each(&|ordinal, id| format!("{} holds {id}", service.claim_name(ordinal))),
         each(&|ordinal, _| service.claim_name(ordinal)),
         each(&|ordinal, _| service.pod_name(ordinal)),
+        after_volume_deletion(service),
     )
 }

@@ -12,16 +12,19 @@
 //! pod. In a Byzantine service, that pod may be faulty instead. The rollout therefore continues past one
 //! [straggler](Observed::straggler), but only while a quorum stays ready.
 //!
-//! With `spec.upgrade.canaryReplicas`, steps 2 to 4 skip the [held](Service::holds_pod) pods, and the service has
-//! converged once the canaries run. Step 1 does not, because a held pod that Kubernetes has recreated may be stuck with
-//! a template that has been taken back.
+//! With `spec.upgrade.canaryReplicas`, the rollout skips the [held](Service::holds_pod) pods, and the service has
+//! converged once the canaries run. Step 1 still takes a held pod that is stuck with some third template.
+//!
+//! A voter is restarted only if the others include a connected quorum. A faulty Byzantine replica can deny its links
+//! for ever, but that blocks no more than it would by not being ready: the correct voters are a connected quorum
+//! whenever they are a quorum at all, and the faulty one itself can always be spared.
 //!
 //! A single voter has no pod to spare, so a [`Hold`](super::hold::Hold) keeps it until a trial pod has started.
 //!
 //! Unhealthy pods are not always updated first. Without a quorum, a replica that was ready before may be the one that
 //! the quorum needs, so it does not get a template that has failed elsewhere.
 
-use lockstep_types::{Genesis, ReplicaId};
+use lockstep_types::Genesis;
 
 use super::decision::{Action, Decision};
 use super::readiness::not_ready;
@@ -29,11 +32,11 @@ use super::refusal::Refusal;
 use super::sites;
 use super::wait::Wait;
 use crate::model::history::History;
-use crate::model::memory;
 use crate::model::observed::links::has_connected_quorum;
 use crate::model::observed::{Observed, Pod, Replica};
 use crate::model::site::Place;
 use crate::model::validate::Service;
+use crate::model::{canary, memory};
 
 /// Replaces an outdated pod that cannot run. Such a pod contributes nothing, so this does not wait for a quorum.
 ///
@@ -62,7 +65,8 @@ pub fn stuck(service: &Service, observed: &Observed) -> Option<Decision> {
         // An unschedulable pod may get a node soon. Keep it while the new template is unproven, because that template
         // may request more than any node has.
         let may_get_node = pod.unschedulable && !updated_respond;
-        if cannot_run && !may_recover && !may_get_node && !deleting_claims.contains(&ordinal) {
+        let must_stay = deleting_claims.contains(&ordinal) || canary::is_held_back(service, observed, ordinal);
+        if cannot_run && !may_recover && !may_get_node && !must_stay {
             return Some(Decision::delete_pod(observed, ordinal, "it cannot run, and its template is outdated"));
         }
     }
@@ -85,7 +89,7 @@ fn template_fails(genesis: &Genesis, observed: &Observed) -> bool {
 /// Returns the outdated pods that should get the current template. Those that are being scaled away or held should not.
 pub fn due(service: &Service, observed: &Observed) -> Vec<usize> {
     let mut outdated = observed.outdated();
-    outdated.retain(|ordinal| *ordinal < service.replicas && !service.holds_pod(*ordinal));
+    outdated.retain(|ordinal| canary::is_target(service, *ordinal));
     outdated
 }
 
@@ -192,27 +196,46 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
 /// Chooses among the `outdated` ready voters, once the service can spare one. The leader comes last.
 fn restart_ready_voter(genesis: &Genesis, observed: &Observed, outdated: &[usize]) -> Option<Decision> {
     let leader = observed.leader(genesis);
-    // Start with the highest ordinal, as a StatefulSet does.
-    let follower = outdated.iter().rev().find(|ordinal| Some(Place::Local(**ordinal)) != leader);
-    if observed.byzantine.is_some() {
-        // A faulty leader could refuse a transfer for ever.
-        let ordinal = follower.or(outdated.first())?;
-        return Some(Decision::evict_pod(observed, *ordinal));
+    if leader.is_none() && observed.byzantine.is_none() {
+        return Some(Decision::Wait(Wait::NoLeader));
     }
 
-    let Some(leader) = leader else { return Some(Decision::Wait(Wait::NoLeader)) };
-    if let Some(follower) = follower {
-        // Only the crash model waits here, because a Byzantine replica could deny its links for ever.
-        if !others_are_connected(genesis, observed, *follower) {
-            return Some(Decision::Wait(Wait::Links(*follower)));
-        }
-        return Some(Decision::evict_pod(observed, *follower));
+    let candidates = eviction_order(genesis, observed, outdated);
+    if let Some(spare) = candidates.iter().find(|ordinal| others_are_connected(genesis, observed, **ordinal)) {
+        return Some(Decision::evict_pod(observed, *spare));
+    }
+    if let Some(needed) = candidates.first() {
+        return Some(Decision::Wait(Wait::Links(*needed)));
     }
 
     // Only the leader is outdated, so it is local. All other voters are ready, and the local ones are updated.
+    let leader = leader?;
     let ordinal = leader.local()?;
     let (to, replica) = observed.successor(|place| place != leader && observed.is_ready_at(place, genesis))?;
     Some(Decision::Act(Action::HandOver { leader: ordinal, to, target: replica.id, plan: None }))
+}
+
+/// Returns those of the `outdated` ready voters that may be evicted without a leadership transfer, in order.
+fn eviction_order(genesis: &Genesis, observed: &Observed, outdated: &[usize]) -> Vec<usize> {
+    let leader = observed.leader(genesis).and_then(Place::local);
+    // Start with the highest ordinal, as a StatefulSet does.
+    let mut order: Vec<usize> = outdated.iter().rev().copied().filter(|ordinal| Some(*ordinal) != leader).collect();
+    // A faulty leader could refuse a transfer for ever.
+    if observed.byzantine.is_some()
+        && let Some(leader) = leader
+        && outdated.contains(&leader)
+    {
+        order.push(leader);
+    }
+    order
+}
+
+/// Returns true if the rollout has a ready voter left to evict that no connected quorum needs.
+pub fn has_spare_voter(service: &Service, genesis: &Genesis, observed: &Observed) -> bool {
+    let mut outdated = due(service, observed);
+    outdated.retain(|ordinal| observed.is_ready(*ordinal, genesis));
+    let candidates = eviction_order(genesis, observed, &outdated);
+    candidates.into_iter().any(|ordinal| others_are_connected(genesis, observed, ordinal))
 }
 
 /// Returns true if the ready voters include a quorum that lacks no link, and does not need the pod `ordinal`.
@@ -221,8 +244,9 @@ fn others_are_connected(genesis: &Genesis, observed: &Observed, ordinal: usize) 
     if missing.is_empty() {
         return true;
     }
-    let others = observed.ready_places(genesis).filter(|place| *place != Place::Local(ordinal));
-    let others: Vec<ReplicaId> = others.filter_map(|place| Some(observed.replica_at(place)?.id)).collect();
+    let restarted = observed.replica(ordinal).map(|replica| replica.id);
+    let mut others = observed.ready_ids(genesis);
+    others.retain(|id| Some(*id) != restarted);
     has_connected_quorum(&others, observed.members(genesis).configuration.quorum(), missing)
 }
 

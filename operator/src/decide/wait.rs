@@ -1,5 +1,6 @@
 //! The things that the operator waits for, and their descriptions for users.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lockstep_api::reason::Reason;
@@ -10,6 +11,7 @@ use super::text::{PodReasons, list, names, overdue_pod};
 use crate::model::object::Kind;
 use crate::model::observed::MIN_READY;
 use crate::model::problem;
+use crate::model::site::site_of;
 use crate::model::validate::Service;
 
 /// The reason why the operator does nothing for now.
@@ -28,6 +30,8 @@ pub enum Wait {
     Kubernetes,
     /// Bootstrap needs a response from these replicas.
     Starting(PodReasons),
+    /// Bootstrap needs to know whether the store has backups.
+    Store,
     /// A rollout needs these replicas to be ready before it replaces the next pod.
     Rolling(PodReasons),
     /// A rollout needs these updated pods to stay ready for [`MIN_READY`].
@@ -102,6 +106,7 @@ impl Wait {
             Wait::SurplusPods(pods) | Wait::Stopping(pods) => pods.iter().any(|(_, overdue)| *overdue),
             Wait::Kubernetes
             | Wait::Starting(_)
+            | Wait::Store
             | Wait::Rolling(_)
             | Wait::Stabilizing(_)
             | Wait::Trial(_)
@@ -129,7 +134,7 @@ impl Wait {
         match self {
             Wait::FormerObject { .. } => Reason::WaitingForDeletion,
             Wait::Kubernetes => Reason::WaitingForPods,
-            Wait::Starting(_) => Reason::ReplicasStarting,
+            Wait::Starting(_) | Wait::Store => Reason::ReplicasStarting,
             Wait::Rolling(_)
             | Wait::Stabilizing(_)
             | Wait::Trial(_)
@@ -162,6 +167,7 @@ impl Wait {
             }
             Wait::Kubernetes => "waiting until Kubernetes has created the pods".to_owned(),
             Wait::Starting(pods) => format!("waiting for a first response from {}", list(pods)),
+            Wait::Store => "searching the store for backups of an earlier service".to_owned(),
             Wait::Rolling(pods) => format!("replacing pods one by one; waiting until {} is ready", list(pods)),
             Wait::Stabilizing(pods) => format!(
                 "replacing pods one by one; waiting until {} has been ready for {} s",
@@ -199,12 +205,7 @@ impl Wait {
                 problem::explain(rejection)
             ),
             Wait::Stopped => {
-                let voters = service.status.members.iter().filter(|member| !member.standby).count();
-                let size = match service.fault_model {
-                    model if model.sizes().contains(&voters) => voters.to_string(),
-                    FaultModel::Byzantine => "4, 7 or 10".to_owned(),
-                    _ => "1, 3, 5 or 7".to_owned(),
-                };
+                let size = size_to_start(service);
                 format!("the service is stopped and keeps its volumes; to start it, set spec.replicas to {size}")
             }
             Wait::Sites(message) => message.clone(),
@@ -241,5 +242,23 @@ impl Wait {
             ),
             Wait::NotReady(pods) => format!("waiting until {} is ready", list(pods)),
         }
+    }
+}
+
+/// Returns the value of `spec.replicas` with which a stopped service gets its members back.
+fn size_to_start(service: &Service) -> String {
+    let members = &service.status.members;
+    if service.site.is_some() {
+        // The members of other sites do not count here. A pod may have both a lost member and its replacement.
+        let pods = members.iter().filter_map(|member| member.pod.as_deref());
+        let own_pods: BTreeSet<&str> = pods.filter(|pod| site_of(pod).is_none()).collect();
+        return if own_pods.is_empty() { "its earlier value".to_owned() } else { own_pods.len().to_string() };
+    }
+
+    let voters = members.iter().filter(|member| !member.standby).count();
+    match service.fault_model {
+        model if model.sizes().contains(&voters) => voters.to_string(),
+        FaultModel::Byzantine => "4, 7 or 10".to_owned(),
+        _ => "1, 3, 5 or 7".to_owned(),
     }
 }

@@ -2,6 +2,9 @@
 
 use lockstep_api::reason::Reason;
 
+/// The condition for giving up a volume. Without a quorum, no replica replaces it, and a recovery may need its data.
+pub const WHILE_AVAILABLE: &str = "while the condition Available is true";
+
 /// Something that is wrong, whatever the operator has decided.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {

@@ -68,6 +68,8 @@ pub struct Service {
     pub consensus: ConsensusSettings,
     /// The number of pods that a rollout may replace, if that is limited.
     pub canary_replicas: Option<usize>,
+    /// The release to which the service must be able to go back.
+    pub compatible_with: Option<String>,
     /// The limits on the clients of each replica.
     pub client_limits: ClientLimits,
     /// `client_limits.memory` in bytes.
@@ -345,6 +347,7 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         transition,
         consensus: spec.consensus.clone().unwrap_or_default(),
         canary_replicas: spec.upgrade.as_ref().and_then(|upgrade| upgrade.canary_replicas?.try_into().ok()),
+        compatible_with: spec.upgrade.as_ref().and_then(|upgrade| upgrade.compatible_with.clone()),
         client_memory_bytes: client_limits.memory_bytes().map_err(invalid_field)?,
         client_limits,
         etcd: spec.etcd.clone().unwrap_or_default(),

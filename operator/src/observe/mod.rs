@@ -4,6 +4,7 @@
 //! the Secrets with certificates are cached, by [`tls`].
 
 pub mod byzantine;
+mod canary;
 mod links;
 mod nodes;
 pub mod obstacles;
@@ -37,6 +38,7 @@ use crate::state::ServiceState;
 /// Observes everything that belongs to `service`. `state` holds what earlier observations have read and verified.
 pub async fn observe(context: &Context, service: &Service, state: &mut ServiceState) -> Result<Observed, Error> {
     let mut observed = as_reported(context, service, &mut state.features.tls).await?;
+    canary::observe(context, service, &mut observed).await?;
     sites::observe(service, &mut observed).await;
 
     if service.fault_model == FaultModel::Byzantine {
@@ -112,6 +114,7 @@ async fn as_reported(context: &Context, service: &Service, secrets: &mut tls::St
         details: Details { pods: own_pods, claims: raw_claims, reports, ..Details::default() },
         admin_key: AdminKey::Missing,
         byzantine: None,
+        canary: Default::default(),
         sites: Default::default(),
         missing_links: Default::default(),
         tls,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use lockstep_api::reason::Reason;
 use lockstep_types::FaultModel;
 
-use crate::model::observed::links::{MissingLinks, PeerLink};
+use crate::model::observed::links::{MissingLinks, PROLONGED_AFTER, PeerLink};
 use crate::model::validate::Service;
 
 /// The time that two running replicas get to connect.
@@ -44,6 +44,8 @@ pub struct LinkMonitor {
     hold: Duration,
     /// The time at which a lasting outage has ended, until the next one begins.
     recovered_at: Option<Instant>,
+    /// The time since which there has always been some outage.
+    incomplete_since: Option<Instant>,
     has_recorded: bool,
 }
 
@@ -89,8 +91,16 @@ impl LinkMonitor {
             self.adjust_hold(now);
         }
 
+        // Outages that are not lasting count too, so that a faulty replica cannot restart this time by moving on to
+        // another link. It must then leave all links alone, and none is lasting for a whole grace period.
+        self.incomplete_since = if self.outages.is_empty() { None } else { self.incomplete_since.or(Some(now)) };
+
         let lasting = self.outages.iter().filter(|(_, outage)| outage.is_lasting);
-        MissingLinks { lasting: lasting.map(|(link, _)| *link).collect(), all: self.outages.keys().copied().collect() }
+        MissingLinks {
+            lasting: lasting.map(|(link, _)| *link).collect(),
+            all: self.outages.keys().copied().collect(),
+            is_prolonged: self.incomplete_since.is_some_and(|since| now.duration_since(since) >= PROLONGED_AFTER),
+        }
     }
 
     /// Returns the delay after which the service should be reconciled again.
@@ -168,6 +178,21 @@ mod tests {
         let history = [(0, missing), (20, Some(Unknown)), (30, missing), (40, None), (50, missing), (51, Some(Works))];
         assert_eq!(lasting_at(&example(), &history), [30, 40, 50]);
         assert_eq!(lasting_at(&example(), &[(0, missing), (30, missing), (60, None)]), [30]);
+    }
+
+    #[test]
+    fn outages_that_follow_each_other_are_prolonged_together() {
+        let start = Instant::now();
+        let mut monitor = LinkMonitor::default();
+        let mut is_prolonged = |second, to_second, to_third| {
+            let verdicts = [(link(2), to_second), (link(3), to_third)].into();
+            monitor.record(&example(), &verdicts, start + Duration::from_secs(second)).is_prolonged
+        };
+        assert!(!is_prolonged(0, Missing, Works));
+        assert!(!is_prolonged(3599, Works, Missing));
+        assert!(is_prolonged(3600, Works, Missing));
+        assert!(!is_prolonged(3601, Works, Works));
+        assert!(!is_prolonged(3602, Missing, Works));
     }
 
     #[test]

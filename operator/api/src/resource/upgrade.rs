@@ -11,8 +11,8 @@ use crate::rules;
 #[non_exhaustive]
 pub struct UpgradeSettings {
     /// The number of pods that a rollout replaces, from the highest ordinal down. The others keep their image and
-    /// settings until you raise or remove this field, unless they cannot run or Kubernetes recreates them. With 0, no
-    /// rollout starts. Of several sites, only the first has canaries. By default, a rollout replaces all pods.
+    /// settings until you raise or remove this field, also when Kubernetes recreates them. With 0, no rollout starts.
+    /// Of several sites, only the first has canaries. By default, a rollout replaces all pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = rules::CANARY_REPLICAS)]
     pub canary_replicas: Option<i32>,

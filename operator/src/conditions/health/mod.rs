@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use lockstep_api::reason::Reason;
 use lockstep_client::{ConnectionLimitSource, StatusReport, Usage, WarningKind};
+use lockstep_types::FeatureLevel;
 
 use crate::model::memory;
 use crate::model::observed::Observed;
@@ -29,6 +30,7 @@ pub fn warnings(service: &Service, observed: &Observed) -> Vec<Problem> {
         (Reason::TimersFailing, timers(service, observed)),
         (Reason::ReplicaWarning, limits(service, observed)),
         (Reason::MemoryLimitTooLow, memory::shortage(service, observed)),
+        (Reason::RollbackBarrierPassed, passed_barrier(service, observed)),
         (Reason::ForeignPods, lookalikes(observed)),
     ]
     .into_iter()
@@ -173,6 +175,21 @@ pub fn is_stalled(service: &Service, observed: &Observed, spare: usize) -> bool 
     }
     let Some(Place::Local(leader)) = observed.leader(genesis) else { return false };
     ready_voters_with(&[WarningKind::Progress]).contains(&leader)
+}
+
+/// Returns a message if the service has a feature level that the release in `spec.upgrade.compatibleWith` lacks.
+fn passed_barrier(service: &Service, observed: &Observed) -> Option<String> {
+    let release = service.compatible_with.as_ref()?;
+    let permitted = FeatureLevel::shared_with(release)?;
+    let is_above = |report: &StatusReport| report.machine.as_ref().is_some_and(|it| it.feature_level > permitted);
+    if !observed.voters_confirm(service.recorded.as_ref()?, is_above) {
+        return None;
+    }
+    Some(format!(
+        "the service is already above feature level {}, so it cannot go back to release {release}; remove \
+         spec.upgrade.compatibleWith",
+        permitted.get()
+    ))
 }
 
 fn lookalikes(observed: &Observed) -> Option<String> {

@@ -138,3 +138,16 @@ fn ready_replicas_that_commit_nothing_are_not_available() {
         }
     }
 }
+
+#[test]
+fn level_above_that_of_the_compatible_release_is_reported() {
+    let at_level = |release: Option<&str>, level| {
+        let observed = reporting(|report| report.machine.get_or_insert_default().feature_level = level);
+        degraded(Service { compatible_with: release.map(str::to_owned), ..example() }, &observed)
+    };
+    let passed = at_level(Some("0.1.3"), FeatureLevel::NEWCOMERS);
+    assert_starts(&passed, "True RollbackBarrierPassed: the service is already above feature level 6");
+    assert_starts(&at_level(Some("0.1.3"), FeatureLevel::DEADLINES), "False");
+    assert_starts(&at_level(Some("0.1.4"), FeatureLevel::NEWCOMERS), "False");
+    assert_starts(&at_level(None, FeatureLevel::NEWCOMERS), "False");
+}

@@ -6,6 +6,7 @@ mod byzantine;
 mod claims;
 mod exhaustive;
 mod lifecycle;
+mod links;
 mod liveness;
 mod members;
 mod model_check;
@@ -13,6 +14,7 @@ mod objects;
 mod restored;
 mod rollout;
 mod scaling;
+mod stored;
 mod stranded;
 
 use std::ops::{Deref, DerefMut};

@@ -44,14 +44,16 @@ fn held_rollout_replaces_only_the_canary_in_both_directions() {
 }
 
 #[test]
-fn voter_that_connects_the_others_is_not_restarted() {
-    let service = with_genesis(example());
-    let mut cluster = cluster(&service, &[(Leader, N), (Ready, N), (Ready, O)]);
-    let link = |from, to| crate::model::observed::links::PeerLink { from: id(from), to: id(to) };
-    cluster.missing_links.lasting = [link(1, 2)].into();
-    assert_eq!(summary(&run(&service, &cluster)), "evict 2");
-    cluster.missing_links.lasting = [link(1, 0)].into();
-    assert_eq!(run(&service, &cluster), Decision::Wait(Wait::Links(2)));
+fn held_pod_that_cannot_run_keeps_its_template_and_says_so() {
+    let service = Service { canary_replicas: Some(1), ..with_genesis(example()) };
+    // A drain has left kv-0 without a node.
+    let mut cluster = cluster_of_pods(&[(Stuck, O), (Leader, O), (Ready, N)]);
+    cluster.canary.held = Some(crate::model::canary::HeldTemplate { revision: "old".into(), ..Default::default() });
+    let Decision::Wait(wait) = run_pods(&service, &cluster) else { panic!("no wait") };
+    assert!(wait.describe(&service).contains("remove spec.upgrade.canaryReplicas"), "{wait:?}");
+
+    cluster.canary.held = None;
+    assert_eq!(summary(&run_pods(&Service { canary_replicas: None, ..service }, &cluster)), "delete 0");
 }
 
 #[test]

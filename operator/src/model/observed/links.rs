@@ -10,8 +10,12 @@
 //! ```
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use lockstep_types::ReplicaId;
+
+/// The time for which missing links may block a drain in a Byzantine service.
+pub const PROLONGED_AFTER: Duration = Duration::from_secs(3600);
 
 /// The connection that one member opens to the peer port of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +31,8 @@ pub struct MissingLinks {
     pub lasting: BTreeSet<PeerLink>,
     /// Those, and the ones that may be reconnecting.
     pub all: BTreeSet<PeerLink>,
+    /// True if some link or other has been missing for [`PROLONGED_AFTER`] without a break.
+    pub is_prolonged: bool,
 }
 
 /// Returns true if a `quorum` of the `voters` has all links among its members.
@@ -43,18 +49,35 @@ pub fn has_connected_quorum(voters: &[ReplicaId], quorum: usize, missing: &BTree
 
 /// Returns how many of the `ready` voters may fail, whichever they are, so that a connected quorum remains.
 pub fn tolerated_failures(ready: &[ReplicaId], quorum: usize, missing: &BTreeSet<PeerLink>) -> usize {
-    let spare = ready.len().saturating_sub(quorum);
+    tolerated_among(ready, ready, quorum, missing)
+}
+
+/// Like [`tolerated_failures`], if only the `exposed` ones of the `ready` voters can fail.
+pub fn tolerated_among(
+    exposed: &[ReplicaId],
+    ready: &[ReplicaId],
+    quorum: usize,
+    missing: &BTreeSet<PeerLink>,
+) -> usize {
+    let spare = ready.len().saturating_sub(quorum).min(exposed.len());
     if missing.is_empty() {
         return spare;
     }
-    (1..=spare).take_while(|failures| survives(ready, *failures, quorum, missing)).count()
+    (1..=spare).take_while(|failures| survives(exposed, ready, *failures, quorum, missing)).count()
 }
 
-fn survives(voters: &[ReplicaId], failures: usize, quorum: usize, missing: &BTreeSet<PeerLink>) -> bool {
+fn survives(
+    exposed: &[ReplicaId],
+    voters: &[ReplicaId],
+    failures: usize,
+    quorum: usize,
+    missing: &BTreeSet<PeerLink>,
+) -> bool {
     if failures == 0 {
         return has_connected_quorum(voters, quorum, missing);
     }
-    voters.iter().all(|failed| survives(&without(voters, *failed), failures - 1, quorum, missing))
+    let mut candidates = voters.iter().filter(|voter| exposed.contains(voter));
+    candidates.all(|failed| survives(exposed, &without(voters, *failed), failures - 1, quorum, missing))
 }
 
 fn without(voters: &[ReplicaId], excluded: ReplicaId) -> Vec<ReplicaId> {

@@ -21,6 +21,7 @@ use lockstep_client::{ReportSet, StatusReport};
 use lockstep_types::{Configuration, Deployment, Genesis, NotReadyCode, ReplicaId, ServiceId, View};
 
 use crate::model::admin_key::AdminKey;
+use crate::model::canary::Canary;
 use crate::model::object::{Kind, Object, ObjectKey, controller};
 use crate::model::observed::proven::Facts;
 use crate::model::site::Place;
@@ -42,8 +43,11 @@ pub struct Observed {
     pub token: Token,
     /// The existing objects that have the names of the service's objects, regardless of their owner.
     pub objects: BTreeMap<ObjectKey, Object>,
-    /// The StatefulSet's revision. `None` until its controller has reported one.
+    /// The revision of the template that was last applied for the spec. `None` until the StatefulSet's controller has
+    /// reported one.
     pub revision: Option<Revision>,
+    /// The state of a held rollout.
+    pub canary: Canary,
     /// The StatefulSet's `spec.replicas`. `None` if it does not exist.
     pub size: Option<usize>,
     /// The disruption budget's `minAvailable`. `None` if it does not exist.
@@ -88,7 +92,7 @@ pub enum Token {
 /// The StatefulSet's revision, as its controller reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revision {
-    /// The revision that new pods get.
+    /// The revision that a rollout gives to the pods.
     pub update_revision: String,
     /// True if the controller has processed the latest spec.
     pub up_to_date: bool,
@@ -463,6 +467,12 @@ impl Observed {
     /// Returns the number of ready voters at all sites.
     pub fn ready(&self, genesis: &Genesis) -> usize {
         self.ready_places(genesis).count()
+    }
+
+    /// Returns the identities of the ready voters at all sites.
+    pub fn ready_ids(&self, genesis: &Genesis) -> Vec<ReplicaId> {
+        let ready = self.everywhere().filter(|(place, _)| self.is_ready_at(*place, genesis));
+        ready.map(|(_, replica)| replica.id).collect()
     }
 
     /// Returns true if `claim` holds for the report of a voter. A Byzantine service needs f+1 of them.

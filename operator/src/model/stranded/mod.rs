@@ -24,6 +24,7 @@ pub use affinity::{HOSTNAME, NodeState, VolumeAffinity};
 pub use outage::Outage;
 use scheduler::Unschedulable;
 
+use crate::model::problem::WHILE_AVAILABLE;
 use crate::model::validate::Service;
 
 /// The observed state of a pod's node and volume.
@@ -107,12 +108,18 @@ impl Stranded {
     ///
     /// `replaceable` is true if the operator would replace a lost volume once `replaceAfter` has passed.
     pub fn describe(&self, service: &Service, ordinal: usize, replaceable: bool) -> String {
-        let (claim, pod) = (service.claim_name(ordinal), service.pod_name(ordinal));
+        let claim = service.claim_name(ordinal);
+        let pod = service.pod_name(ordinal);
         let force = if self.cause.is_bound() { " by force" } else { "" };
+        let mut deletion = format!("delete volume claim {claim} and pod {pod}{force}");
+        if service.recorded.is_some() {
+            deletion += &format!(", but only {WHILE_AVAILABLE}");
+        }
+
         let remedy = match (&self.verdict, &service.replace_after_text) {
             (Verdict::Lost { .. }, _) if !replaceable => format!(
                 "its volume was not created for this resource and may hold data, so it is kept; if the node will not \
-                 return, delete volume claim {claim} and pod {pod}{force}"
+                 return, {deletion}"
             ),
             (Verdict::Lost { .. }, Some(after)) if service.recorded.is_none() => {
                 format!("the replica will be replaced after {after}")
@@ -120,13 +127,12 @@ impl Stranded {
             (Verdict::Lost { .. }, Some(after)) => {
                 format!("the replica will be replaced after {after} if the other voters form a quorum")
             }
-            (Verdict::Lost { .. }, None) => format!(
-                "if the node will not return, set spec.storage.replaceAfter, or delete volume claim {claim} and pod \
-                 {pod}{force}"
-            ),
+            (Verdict::Lost { .. }, None) => {
+                format!("if the node will not return, set spec.storage.replaceAfter, or {deletion}")
+            }
             (Verdict::Keep(KeepReason::Forbidden(permission)), _) => format!(
                 "the operator is not permitted to {permission}, so it keeps the volume; if the node will not return, \
-                 delete volume claim {claim} and pod {pod}{force}"
+                 {deletion}"
             ),
             (Verdict::Keep(KeepReason::Reachable), _) if self.cause.is_bound() => {
                 "its volume is not pinned to that node and is kept; if the node will not return, delete the node so \

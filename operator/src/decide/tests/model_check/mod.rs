@@ -10,6 +10,8 @@
 //! An operator crash between two actions needs no transition, because the next operator observes the same state. A
 //! crash in the middle of replacing a volume has one: it leaves a claim that is being deleted under its pod.
 
+mod advice;
+mod canary;
 mod graph;
 mod liar;
 pub mod model;
@@ -351,8 +353,7 @@ fn search(start: Model, partial: usize) {
     println!("{n} replicas, at most {most}, {left:?}: {states:?} states");
 }
 
-const ONE_UNRESPONSIVE: Bounds =
-    Bounds { unresponsive: 1, losses: 0, nodes: 0, dead: 0, edits: 0, templates: 0, stops: 0, certificates: 0 };
+const ONE_UNRESPONSIVE: Bounds = Bounds { unresponsive: 1, ..Bounds::NONE };
 
 #[test]
 fn volume_and_node_losses_converge_or_are_reported() {

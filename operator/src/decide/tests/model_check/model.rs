@@ -97,6 +97,11 @@ pub struct Bounds {
     pub certificates: u8,
 }
 
+impl Bounds {
+    pub const NONE: Bounds =
+        Bounds { unresponsive: 0, losses: 0, nodes: 0, dead: 0, edits: 0, templates: 0, stops: 0, certificates: 0 };
+}
+
 const EMPTY: Instance = Instance {
     generation: 0,
     disk: None,
@@ -308,7 +313,8 @@ impl Model {
         next
     }
 
-    fn stop(&mut self, ordinal: usize) {
+    /// Removes the pod of this ordinal, and with it a claim that is being deleted.
+    pub fn stop(&mut self, ordinal: usize) {
         if self.instances[ordinal].replacing {
             self.delete_volume(ordinal);
         }

@@ -11,7 +11,10 @@ use lockstep_types::Change;
 use super::super::*;
 use super::graph::{self, Successors};
 use super::world::{Kubernetes, Spec, World, origin};
+use crate::decide::canary::next_record;
 use crate::decide::sites;
+use crate::model::canary::{Carried, Record};
+use crate::model::observed::links::PeerLink;
 
 /// The random paths of each scenario, unless the search is complete.
 const WALKS: u64 = 12;
@@ -20,8 +23,8 @@ const STATES_MAX: usize = 100_000;
 const ONE: Spec = Spec { founder: 0, replicas: 1, is_leaving: false, is_new: false };
 
 /// The values that states refer to by their index.
-struct Search {
-    example: Service,
+pub struct Search {
+    pub example: Service,
     statements: Vec<SiteStatement>,
     actions: Vec<Action>,
 }
@@ -34,12 +37,12 @@ fn index_of<T: PartialEq>(known: &mut Vec<T>, value: T) -> usize {
 }
 
 impl Search {
-    fn new() -> Self {
+    pub fn new() -> Self {
         Search { example: example(), statements: vec![SiteStatement::default()], actions: vec![] }
     }
 
     /// Returns the state after one step of a site's operator, and its decision if it has made one.
-    fn reconcile(&mut self, world: &World, site: usize) -> (World, Option<Decision>) {
+    pub fn reconcile(&mut self, world: &World, site: usize) -> (World, Option<Decision>) {
         let (service, mut next) = (world.service(&self.example, site), world.clone());
         if let Some(action) = next.sites[site].pending.take() {
             next.act(&service, site, &self.actions[action]);
@@ -86,7 +89,7 @@ impl Search {
     }
 
     /// Returns the state in which the sites come to rest without a fault.
-    fn settle(&mut self, mut world: World) -> World {
+    pub fn settle(&mut self, mut world: World) -> World {
         while let Some(next) = self.successors(&world).good.pop() {
             world = next;
         }
@@ -172,7 +175,7 @@ fn sites_with(specs: &[Spec]) -> World {
 }
 
 /// Returns a running service with this number of voters at each site.
-fn running(search: &mut Search, replicas: &[usize]) -> World {
+pub fn running(search: &mut Search, replicas: &[usize]) -> World {
     let world = search.settle(sites_with(&Vec::from_iter(replicas.iter().map(|&replicas| Spec { replicas, ..ONE }))));
     assert!(world.leader(0).is_some(), "{world:?}");
     world
@@ -406,4 +409,37 @@ fn voter_that_is_not_ready_gets_no_template_that_may_have_failed_elsewhere() {
         edit(cluster.sites.statements.get_mut(&Place::Remote(remote)).unwrap());
         assert_eq!(matches!(run_pods(&service, &cluster), Decision::Act(_)), is_replaced, "{number}");
     }
+}
+
+#[test]
+fn budget_of_a_site_closes_only_if_its_own_voter_connects_the_others() {
+    let (service, mut cluster) = site_b();
+    let [b, a, c] = [Place::Local(0), Place::Remote(A), Place::Remote(C)].map(|it| cluster.replica_at(it).unwrap().id);
+    cluster.missing_links.lasting = [PeerLink { from: b, to: c }].into();
+    assert_eq!(min_available(&service, &cluster), 0);
+    cluster.missing_links.lasting = [PeerLink { from: a, to: c }].into();
+    assert_eq!(min_available(&service, &cluster), 1);
+}
+
+#[test]
+fn site_keeps_the_template_of_its_canary_until_it_has_the_turn_again() {
+    let mut search = Search::new();
+    let world = running(&mut search, &[2, 2, 1]);
+    let service = Service { canary_replicas: Some(1), ..world.service(&search.example, 0) };
+    let mut cluster = world.observe(&service, 0, &search.statements);
+    for pod in cluster.pods.values_mut() {
+        pod.revision = "old".into();
+    }
+    let held = Carried::Held { spec_revision: Some("new".into()) };
+    let mut next = |carries: &Carried, has_turn: bool| {
+        let record = Record { held_revision: "old".into(), spec_hash: "hash".into(), carries: carries.clone() };
+        cluster.canary.record = Some(record);
+        for ordinal in [0, 1] {
+            cluster.sites.statements.get_mut(&Place::Local(ordinal)).unwrap().restarting = has_turn;
+        }
+        next_record(&service, &cluster, &cluster.history, None, "old", "hash".into()).carries
+    };
+    assert_eq!(next(&held, false), held);
+    assert_eq!(next(&held, true), Carried::Spec);
+    assert_eq!(next(&Carried::Spec, false), Carried::Spec);
 }

@@ -1,0 +1,123 @@
+//! What the operator knows about a rollout that `spec.upgrade.canaryReplicas` holds.
+//!
+//! Kubernetes recreates a pod from the template of the StatefulSet. While a rollout is held, the StatefulSet therefore
+//! carries the template of the held pods, and that of the spec only for as long as it takes to create a canary:
+//!
+//! ```text
+//! step                          StatefulSet   kv-0   kv-1   kv-2
+//! the spec changes              new           old    old    old    the controller names the new revision
+//! the canary is evicted         new           old    old    -
+//! the canary exists             old           old    old    new
+//! a drain evicts kv-0           old           old    old    new
+//! canaryReplicas is removed     new           old    old    new    the rollout continues
+//! ```
+//!
+//! A [`Record`] on the StatefulSet keeps both revisions. The observation presents that of the spec as the latest one,
+//! so the rest of the operator finds the same pods outdated, whichever template the StatefulSet carries.
+//!
+//! The partition of a rolling update cannot do this. It recreates pods from `status.currentRevision`, which Kubernetes
+//! does not advance under `OnDelete` (kubernetes/kubernetes#73492), so they could get the service's first template. It
+//! also makes the controller delete the canary, without regard to the quorum.
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use serde::{Deserialize, Serialize};
+
+use crate::model::object::annotation;
+use crate::model::observed::{Observed, Revision};
+use crate::model::validate::Service;
+
+/// The StatefulSet annotation that holds the [`Record`], in JSON.
+pub const HELD_ROLLOUT: &str = "lockstep.dev/held-rollout";
+
+/// The two templates of a held rollout.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Record {
+    /// The revision from which held pods are recreated. It stays the same for as long as any pod is held.
+    pub held_revision: String,
+    /// The hash of the template that the spec asks for.
+    pub spec_hash: String,
+    pub carries: Carried,
+}
+
+/// The template that the StatefulSet has.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Carried {
+    /// That of the spec.
+    Spec,
+    /// That of the held pods. The revision of the spec is unknown until the StatefulSet has carried its template once.
+    Held { spec_revision: Option<String> },
+}
+
+/// The template of the held pods.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct HeldTemplate {
+    pub revision: String,
+    pub template: PodTemplateSpec,
+}
+
+/// The observed state of a held rollout. It is empty for any other service.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Canary {
+    /// The record on the StatefulSet, which outlasts the hold until the StatefulSet is applied again.
+    pub record: Option<Record>,
+    /// `None` if no pod is held.
+    pub held: Option<HeldTemplate>,
+}
+
+impl Record {
+    pub fn read(set: &StatefulSet) -> Option<Self> {
+        serde_json::from_str(annotation(&set.metadata, HELD_ROLLOUT)?).ok()
+    }
+
+    /// Returns the revision of the spec's template, given the one that the StatefulSet's controller has `reported`.
+    pub fn latest(&self, reported: Revision) -> Revision {
+        match &self.carries {
+            Carried::Spec => reported,
+            Carried::Held { spec_revision: Some(revision) } => {
+                Revision { update_revision: revision.clone(), ..reported }
+            }
+            Carried::Held { spec_revision: None } => Revision { up_to_date: false, ..reported },
+        }
+    }
+}
+
+impl Canary {
+    /// Returns true if the StatefulSet has the template of the held pods in place of that of the spec.
+    pub fn carries_held(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| record.carries != Carried::Spec)
+    }
+}
+
+/// Returns true if a rollout should give the pod of this ordinal the template of the spec.
+pub fn is_target(service: &Service, ordinal: usize) -> bool {
+    ordinal < service.replicas && !service.holds_pod(ordinal)
+}
+
+/// Returns the revision from which held pods are recreated, or `None` if the spec holds no pod.
+pub fn held_revision(service: &Service, observed: &Observed) -> Option<String> {
+    // The first pod is the last to become a canary. A stopped service has none, and keeps the hold for its start.
+    if service.canary_replicas.is_none() || is_target(service, 0) {
+        return None;
+    }
+    if let Some(record) = &observed.canary.record {
+        return Some(record.held_revision.clone());
+    }
+
+    // Before its bootstrap, a service has no template that is known to work.
+    service.recorded.as_ref()?;
+    let latest = &observed.revision.as_ref()?.update_revision;
+    // If the hold begins in the middle of a rollout, it keeps the template that the rollout replaces.
+    let held_pods = observed.pods.iter().filter(|(ordinal, _)| !is_target(service, **ordinal));
+    let earlier = held_pods.map(|(_, pod)| &pod.revision).find(|revision| *revision != latest);
+    Some(earlier.unwrap_or(latest).clone())
+}
+
+/// Returns true if this pod is held, and has the template that held pods should have.
+pub fn is_held_back(service: &Service, observed: &Observed, ordinal: usize) -> bool {
+    let Some(held) = &observed.canary.held else { return false };
+    let has_held_template = observed.pods.get(&ordinal).is_some_and(|pod| pod.revision == held.revision);
+    has_held_template && !is_target(service, ordinal)
+}
