@@ -90,4 +90,30 @@ mod tests {
         let lost = of_replicas(&at_site_a(&[]), &context);
         assert!(first(&lost, Severity::Down, Reason::QuorumLost).next.contains("recovery.md"));
     }
+
+    #[test]
+    fn lost_site_is_left_to_its_operator_only_while_a_quorum_remains() {
+        let mut context = context(true);
+        context.pods = [(id(2), "b/kv-0".to_owned()), (id(3), "c/kv-0".to_owned())].into();
+        let advice = |rows: &[Row]| {
+            let mut findings = of_replicas(rows, &context).findings.into_iter();
+            findings.find(|finding| finding.about == "c/kv-0").expect("a finding about site c").next
+        };
+
+        let mut rows = at_site_a(&[]);
+        let without_quorum = advice(&rows);
+        assert!(without_quorum.ends_with("recovery.md#recover-from-a-surviving-site"), "{without_quorum}");
+        rows[1] = replica(2);
+        assert!(advice(&rows).contains("its own operator repairs it"), "{}", advice(&rows));
+    }
+
+    #[test]
+    fn volume_of_a_retired_replica_is_deleted_at_its_own_site() {
+        let mut context = context(true);
+        context.pods = [(id(3), "c/kv-0".to_owned())].into();
+        let retired = crate::fixtures::with(3, |status| status.retired = Some("rolled back".to_owned()));
+        let diagnosis = of_replicas(&[replica(1), replica(2), retired], &context);
+        let next = first(&diagnosis, Severity::Wrong, Reason::Retired).next;
+        assert!(next.starts_with("at site c, delete its volume claim"), "{next}");
+    }
 }

@@ -1,5 +1,7 @@
 //! Derives findings from the resource's conditions, and keeps the advice of all findings consistent.
 
+use std::collections::BTreeSet;
+
 use kube::ResourceExt;
 use lockstep_api::resource::FaultModel;
 
@@ -41,10 +43,10 @@ pub fn findings(state: &ClusterState, context: &Context, has_problem: bool) -> V
         }
     }
 
-    // The replicas themselves report a pause.
+    // The replicas themselves report a pause, and another site reports on its own worker.
     if let Some(delivering) = status.condition("Delivering")
         && delivering.status != "True"
-        && !["WaitingToDeliver", "DeliveryPaused"].contains(&delivering.reason.as_str())
+        && !["WaitingToDeliver", "DeliveryPaused", "DeliveredElsewhere"].contains(&delivering.reason.as_str())
     {
         let severity = if delivering.status == "False" { Severity::Wrong } else { Severity::Note };
         found.push(warned(severity, &delivering.message, "see docs/reference/troubleshooting.md#delivery-of-messages"));
@@ -125,8 +127,12 @@ fn of_degraded(
         }
         // These have a condition of their own.
         "SiteUnreachable" | "SiteListsDiffer" | "SiteServicesDiffer" | "SiteSettingsDiffer" => return None,
-        "MemoryLimitTooLow" | "ForeignPods" | "MemberWithoutSite" | "Stalled" => {
+        "MemoryLimitTooLow" | "ForeignPods" | "MemberWithoutSite" | "RollbackBarrierPassed" | "Stalled" => {
             (Reason::Warned, "follow the message", on_resource("describe"))
+        }
+        // The findings about pods advise changes of the spec, which do not reach a held pod.
+        "PodsStuck" | "ReplicasNotReady" if message.contains("spec.upgrade.canaryReplicas") => {
+            (Reason::Warned, "follow the message", on_resource("edit"))
         }
         // The findings about pods explain these in more detail.
         "PodsStuck" | "ReplicasNotReady" | "StateDiverged" if has_problem => return None,
@@ -153,9 +159,14 @@ pub fn stopped(state: &ClusterState, context: &Context) -> Finding {
     let name = state.resource.name_any();
     let namespace = state.namespace();
     let members = state.resource.status.iter().flat_map(|status| &status.members);
-    let voters = members.filter(|member| !member.standby).count();
+    let voters = members.clone().filter(|member| !member.standby).count();
     // An interrupted membership change can leave a number of voters that spec.replicas does not allow.
-    let replicas = if state.resource.spec.fault_model == FaultModel::Byzantine {
+    let replicas = if state.resource.spec.site.is_some() {
+        // A site counts only its own pods. Those of the others are named SITE/POD.
+        let pods = members.filter_map(|member| member.pod.as_deref());
+        let own_pods: BTreeSet<&str> = pods.filter(|pod| !pod.contains('/')).collect();
+        own_pods.len().max(1)
+    } else if state.resource.spec.fault_model == FaultModel::Byzantine {
         // Round down to 3f+1.
         let tolerated = (voters.clamp(4, 10) - 1) / 3;
         3 * tolerated + 1

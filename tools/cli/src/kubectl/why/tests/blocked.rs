@@ -145,3 +145,31 @@ fn missing_link_and_unusable_destination_are_each_reported_once() {
     let text = on_cluster(&state, &[]).text();
     assert_eq!([link, secret].map(|message| text.matches(message).count()), [1, 1], "{text}");
 }
+
+#[test]
+fn stopped_site_is_started_with_its_own_replicas_only() {
+    let mut state = state(&[], &[]);
+    state.pods = Some(vec![]);
+    state.resource.spec.replicas = 0;
+    let site = json!({"name": "a", "sites": [{"name": "a", "addresses": ["a.example"]}]});
+    state.resource.spec.site = Some(serde_json::from_value(site).expect("a site"));
+    let members = &mut state.resource.status.as_mut().expect("a status").members;
+    members[1].pod = Some("b/kv-0".to_owned());
+    members[2].pod = Some("c/kv-0".to_owned());
+    assert_eq!(commands(&on_cluster(&state, &[])), ["kubectl scale replicatedservice kv -n apps --replicas=1"]);
+}
+
+#[test]
+fn worker_at_another_site_is_no_finding() {
+    let elsewhere = condition("Delivering", "Unknown", "DeliveredElsewhere", "site a runs the worker");
+    assert_eq!(reasons(&on_cluster(&state(&[], &[elsewhere]), &healthy())), []);
+}
+
+#[test]
+fn hold_is_named_beside_the_problem_of_a_held_pod() {
+    let held = "waiting until kv-0 (cannot pull image a; remove spec.upgrade.canaryReplicas) is ready";
+    let state =
+        state(&[waiting("kv-0", "ErrImagePull", "")], &[condition("Degraded", "True", "ReplicasNotReady", held)]);
+    let text = on_cluster(&state, &[unreachable(1), replica(2), replica(3)]).text();
+    assert!(text.contains("cannot be pulled") && text.contains(held), "{text}");
+}
