@@ -22,7 +22,7 @@ use crate::support::*;
 /// The directory from which `lockstep dev` runs a service with four replicas.
 pub struct Service {
     dir: TempDir,
-    base: u16,
+    pub base: u16,
 }
 
 impl Service {
@@ -37,7 +37,7 @@ impl Service {
     }
 
     /// Returns a service that starts with `bank.wasm`. Its next version is `next.wasm`.
-    fn webassembly() -> Self {
+    pub fn webassembly() -> Self {
         let resource = read(&root().join("examples/bank.yaml")).replace(&"0".repeat(64), &hash(&probe(1)));
         let resource = resource.replace("  faultModel: Crash\n", "");
         let service = Service::of(&resource.replace("replicas: 3", "replicas: 4\n  faultModel: Byzantine"));
@@ -61,7 +61,7 @@ impl Service {
     }
 
     /// Returns a shell command in which `lockstep` is the program under test.
-    fn command(&self, line: &str) -> Command {
+    pub fn command(&self, line: &str) -> Command {
         let programs = Path::new(env!("CARGO_BIN_EXE_lockstep")).parent().unwrap();
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
         let endpoints = [0, 10, 20, 30].map(|offset| format!("127.0.0.1:{}", self.base + offset)).join(",");
@@ -70,7 +70,7 @@ impl Service {
         command
     }
 
-    fn run(&self, line: &str) -> Output {
+    pub fn run(&self, line: &str) -> Output {
         self.command(line).output().unwrap()
     }
 

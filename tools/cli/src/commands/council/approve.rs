@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use lockstep_client::proof::{Request, approve};
+use lockstep_client::proof::{PublicKey, Request, Signer, approve};
 use lockstep_client::{Credentials, Epochs};
 use lockstep_types::{Change, Command, Genesis};
 use lockstep_wasm::{Module, Options, WasmMachine};
 
 use super::file::ProposalFile;
-use super::{print_proposal, words};
+use super::{possession, print_proposal, words};
 use crate::CliError;
 use crate::files::keys::read_key;
 use crate::files::trust;
@@ -36,6 +36,7 @@ pub(super) async fn sign(args: &ApproveArgs, output: Output) -> Result<(), CliEr
     let genesis = if genesis_file.exists() { Some(trust::read(&genesis_file)?) } else { None };
     check_service(&args.key, genesis.as_ref(), &file)?;
     file.check_expiry()?;
+    check_new_councils(&file, key.public_key())?;
     check_code(&file)?;
 
     let epochs = genesis.map(|genesis| trust::read_epochs(&args.key, &genesis)).transpose()?;
@@ -61,6 +62,21 @@ fn check_service(directory: &Path, genesis: Option<&Genesis>, file: &ProposalFil
         ))),
         _ => Ok(()),
     }
+}
+
+/// Fails if a new council has an unusable key, or if the first council lacks the signer's key. Only its members sign
+/// that one, so the signer's key has probably been mistyped.
+fn check_new_councils(file: &ProposalFile, signer: PublicKey) -> Result<(), CliError> {
+    for council in possession::new_councils(&file.requests) {
+        possession::check_keys(&council)?;
+        if file.proposal.number == possession::SEATING && council.member(&signer.0).is_none() {
+            return Err(CliError::Unmet(format!(
+                "your key {signer} is not in the council; send it to the proposer again\n{}",
+                words::council(&council)
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Compiles the code in a proposal. The voters would never activate code that does not compile, and the later requests

@@ -1,7 +1,8 @@
 //! The JSON file in which a proposal travels between the members.
 //!
 //! It holds the requests themselves, with all code, and no description. Whoever wrote it may be lying, so everything
-//! that a member reads is derived from the bytes that the member signs.
+//! that a member reads is derived from the bytes that the member signs. The one exception is the present council, which
+//! is shown as the proposer's claim.
 
 use std::fs::File;
 use std::io::Write;
@@ -14,10 +15,11 @@ use jiff::Timestamp;
 use lockstep_client::proof::{Ed25519, PublicKey, forged_approval};
 use lockstep_types::LogTime;
 use lockstep_types::ServiceId;
-use lockstep_types::council::{Approval, COUNCIL_MEMBERS_MAX, Proposal};
+use lockstep_types::council::{Approval, COUNCIL_MEMBERS_MAX, Council, Member, Proposal};
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
+use super::possession::{SEATING, new_councils};
 use super::words;
 use crate::files::{directory_of, input};
 use crate::text::one_line;
@@ -36,6 +38,35 @@ struct Stored {
     expires: String,
     requests: Vec<String>,
     approvals: Vec<StoredApproval>,
+    /// Release 0.1.3 refuses this field, so only a proposal that replaces a council has it.
+    #[serde(default, rename = "claimedCouncil", skip_serializing_if = "Option::is_none")]
+    claimed_council: Option<StoredCouncil>,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct StoredCouncil {
+    threshold: usize,
+    /// The name and the key of each member.
+    members: Vec<(String, String)>,
+}
+
+impl StoredCouncil {
+    fn of(council: &Council) -> Self {
+        let members = council.members().iter().map(|member| (member.name.clone(), hex::encode(member.key)));
+        StoredCouncil { threshold: council.threshold(), members: members.collect() }
+    }
+
+    fn read(self) -> Result<Council, String> {
+        let mut members = Vec::new();
+        for (name, digits) in self.members {
+            let mut key = [0; 32];
+            hex::decode_to_slice(digits, &mut key).map_err(|error| error.to_string())?;
+            members.push(Member::new(name, key));
+        }
+        let threshold = u8::try_from(self.threshold).map_err(|error| error.to_string())?;
+        Ok(Council::new(members, threshold)?)
+    }
 }
 
 #[derive(Deserialize, Serialize)]
@@ -53,12 +84,19 @@ pub struct ProposalFile {
     /// The requests in plain words.
     pub changes: Vec<String>,
     pub approvals: Vec<Approval>,
+    /// The council that the requests replace, according to the proposer. No signature covers it.
+    pub claimed_council: Option<Council>,
 }
 
 impl ProposalFile {
     pub fn new(service: ServiceId, number: u64, expires: LogTime, requests: Vec<Bytes>) -> Result<Self, String> {
         let proposal = Proposal::new(service, number, expires, &requests)?;
-        Ok(ProposalFile { proposal, changes: words::changes(&requests)?, requests, approvals: Vec::new() })
+        let only_sets_council = requests.len() == 1 && new_councils(&requests).len() == 1;
+        if number == SEATING && !only_sets_council {
+            return Err(format!("a proposal with the number {SEATING} can only set the first council"));
+        }
+        let changes = words::changes(&requests)?;
+        Ok(ProposalFile { proposal, changes, requests, approvals: Vec::new(), claimed_council: None })
     }
 
     pub fn read(path: &Path) -> Result<Self, CliError> {
@@ -79,6 +117,9 @@ impl ProposalFile {
         let requests = requests.collect::<Result<_, _>>().map_err(|error| format!("requests: {error}"))?;
         let expires = values::time(&stored.expires).map_err(|cause| format!("expires: {cause}"))?;
         let mut file = Self::new(values::service_id(&stored.service)?, stored.number, expires, requests)?;
+        if let Some(council) = stored.claimed_council {
+            file.claimed_council = Some(council.read().map_err(|cause| format!("claimedCouncil: {cause}"))?);
+        }
 
         for StoredApproval { key, signature } in &stored.approvals {
             let key = key.parse::<PublicKey>().map_err(|error| format!("approvals: {error}"))?;
@@ -151,6 +192,7 @@ impl ProposalFile {
             expires: words::time(self.proposal.expires),
             requests: self.requests.iter().map(|request| BASE64_STANDARD.encode(request)).collect(),
             approvals: self.approvals.iter().map(approval).collect(),
+            claimed_council: self.claimed_council.as_ref().map(StoredCouncil::of),
         };
         let text = serde_json::to_string_pretty(&stored).map_err(CliError::failed)?;
         let written = NamedTempFile::new_in(directory).and_then(|mut file| {
@@ -230,6 +272,12 @@ mod tests {
             let error = ProposalFile::parse(&approved().replacen(old, new, 1)).unwrap_err();
             assert!(error.contains("was changed after the approval"), "{old}: {error}");
         }
+    }
+
+    #[test]
+    fn proposal_for_the_first_council_does_nothing_else() {
+        let error = ProposalFile::parse(&approved().replacen("\"number\": 4", "\"number\": 0", 1)).unwrap_err();
+        assert!(error.contains("can only set the first council"), "{error}");
     }
 
     #[test]

@@ -5,23 +5,30 @@
 //! | `file` | The file in which a proposal travels between the members |
 //! | `found` | Computes the genesis of a service that has a council from the start |
 //! | `words` | Says what a request does |
+//! | `difference` | Says how a new council differs from the present one |
+//! | `possession` | Checks that the members of a new council hold their keys |
+//! | `withdrawal` | The proposal that voids another one |
 //! | `propose` | Turns an ordinary command into a proposal |
 //! | `approve` | Checks and signs a proposal offline |
 //! | `submit` | Has a proposal passed and executed |
 
 mod approve;
+mod difference;
 mod file;
 mod found;
+mod possession;
 mod propose;
 mod submit;
+mod withdrawal;
 mod words;
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use lockstep_client::SignedAdmin;
 use lockstep_client::proof::{AdminPin, PublicKey, Signer, proposal_digest};
-use lockstep_types::council::{Council, Member, Resolution};
+use lockstep_client::{SignedAdmin, SignedAdminError};
+use lockstep_types::FailureCode;
+use lockstep_types::council::{Council, CouncilStatus, Member, Resolution};
 use serde_json::{Value, json};
 
 use self::file::ProposalFile;
@@ -48,7 +55,7 @@ pub enum CouncilCommand {
     /// Print the genesis of a service that has a council from the start, and never an admin key.
     ///
     /// It needs no connection. The same voters, members and resource yield the same genesis, so each organisation can
-    /// compute it for itself. Once the service runs, one member runs `council set` with the same members.
+    /// compute it for itself. Once the service runs, one member proposes `council set` with the same members.
     #[command(after_help = "\
 Example:
   lockstep council found ledger.yaml --threshold 2 --member ada=ada --member bo=bo --member cy=cy \
@@ -57,7 +64,8 @@ Example:
     Found(found::FoundArgs),
     /// Replace the admin key with a council. This cannot be undone.
     ///
-    /// The admin key remains as an ordinary client key. To change an existing council, propose this command.
+    /// Put `council propose FILE --` before this command, so that the members prove that they hold their keys. That
+    /// also changes an existing council. The admin key remains as an ordinary client key.
     #[command(
         after_help = "Example:\n  lockstep council set --threshold 2 --member ada=ada --member bo=bo --member cy=cy"
     )]
@@ -67,12 +75,13 @@ Example:
     Status(StatusArgs),
     /// Write what an admin command would do into a proposal, or add it to one that has no approval yet.
     ///
-    /// The command is one of `key`, `members`, `machine`, `quota`, `outbox`, `state`, `timers`, `schedules`, `call` and
-    /// `council set`. No admin request is sent.
+    /// The command is one of `key`, `members`, `machine`, `quota`, `outbox`, `state`, `timers`, `schedules`, `call`,
+    /// `council set`, `backup restore` and `recover`. No admin request is sent.
     #[command(after_help = "\
 Examples:
   lockstep council propose keys.json -- key add app
-  lockstep council propose upgrade.json --expires 72h -- machine upload orders.wasm")]
+  lockstep council propose upgrade.json --expires 72h -- machine upload orders.wasm
+  lockstep council propose withdrawal.json --withdraw 3")]
     Propose(ProposeArgs),
     /// Print a proposal in plain words. It needs no connection.
     #[command(after_help = "Example:\n  lockstep council show keys.json")]
@@ -114,7 +123,9 @@ impl Composition {
         };
         let mut members = self.members.iter().map(member).collect::<Result<Vec<_>, _>>()?;
         members.sort_by(|one, other| one.name.cmp(&other.name));
-        Council::new(members, self.threshold).map_err(|rule| CliError::Usage(rule.to_owned()))
+        let council = Council::new(members, self.threshold).map_err(|rule| CliError::Usage(rule.to_owned()))?;
+        possession::check_keys(&council)?;
+        Ok(council)
     }
 }
 
@@ -181,27 +192,77 @@ async fn set(SetArgs { composition, yes, service }: SetArgs, output: Output) -> 
     let admin = connect(&service).await?;
     let text = words::council(&council);
 
-    // No key may read the service before its founding council is set.
-    if AdminPin::of(admin.genesis()).is_some_and(|pin| pin.names(&council)) {
+    let present = read_status(&admin).await?.council;
+    if present.as_ref() == Some(&council) {
+        return output.print(text.as_bytes(), &council_value(&council));
+    }
+    // A draft only records the request. A council refuses it, and says how to propose it.
+    if service.draft().is_some() || present.is_some() {
         admin.set_council(council.clone()).await.map_err(CliError::failed)?;
         return output.print(text.as_bytes(), &council_value(&council));
     }
 
-    let present = admin.council(0).await.map_err(CliError::failed)?.council;
-    if present.is_none()
-        && let Some(credentials) = &service.credentials
-    {
-        if !yes {
-            let question = format!("{text}\nThe admin key loses its rights for ever. Give them to this council?");
-            confirm(&question, "the council").await?;
+    let own_key = own_key(&service)?;
+    check_may_seat(&admin, own_key, &council)?;
+    let unproven = possession::describe_unproven(&council, &[own_key.0]);
+    if let Some(unproven) = &unproven {
+        eprintln!(
+            "lockstep: warning: {unproven}\nto collect the proofs, put `council propose FILE --` before `council set`"
+        );
+    }
+    if !yes && !is_founded_by(&admin, &council) {
+        let question = format!("{text}\nThe admin key loses its rights for ever. Give them to this council?");
+        confirm(&question, "the council").await?;
+    } else if !yes && unproven.is_some() {
+        possession::ask_on_terminal().await?;
+    }
+    seat(&admin, own_key, &council, output).await
+}
+
+fn own_key(service: &ServiceOptions) -> Result<PublicKey, CliError> {
+    let credentials = service.credentials.as_ref().ok_or_else(credentials::missing)?;
+    Ok(credentials.key().public_key())
+}
+
+/// Returns the council and its last resolution, or neither if the service refuses to say.
+///
+/// No key may read a service before its founding council is seated. So a refusal does not end the command here, and
+/// [`check_may_seat`] finds out whether the key has another reason to be refused.
+async fn read_status(admin: &SignedAdmin) -> Result<CouncilStatus, CliError> {
+    match admin.council(0).await {
+        Err(SignedAdminError::Failed(failure)) if failure.code == FailureCode::NotAuthorized => {
+            Ok(CouncilStatus::default())
         }
+        status => status.map_err(CliError::failed),
+    }
+}
+
+/// Returns true if the genesis names this council in place of an admin key.
+fn is_founded_by(admin: &SignedAdmin, council: &Council) -> bool {
+    AdminPin::of(admin.genesis()).is_some_and(|pin| pin.names(council))
+}
+
+/// Fails unless the service would accept its first council from this key.
+fn check_may_seat(admin: &SignedAdmin, key: PublicKey, council: &Council) -> Result<(), CliError> {
+    let is_admin = AdminPin::of(admin.genesis()).is_some_and(|pin| pin.matches(&key));
+    let is_founder = is_founded_by(admin, council) && council.member(&key.0).is_some();
+    if is_admin || is_founder {
+        return Ok(());
+    }
+    Err(CliError::Failed(format!(
+        "the key {key} is not authorized to set this council: the first one needs the admin key, or else it must be \
+         the one that the genesis names, and needs the key of a member"
+    )))
+}
+
+/// Gives the service its first council.
+async fn seat(admin: &SignedAdmin, own_key: PublicKey, council: &Council, output: Output) -> Result<(), CliError> {
+    if !is_founded_by(admin, council) {
         // The operator and `lockstep dev` need a key with which to read the service.
-        admin.add_client_key(credentials.key().public_key()).await.map_err(CliError::failed)?;
+        admin.add_client_key(own_key).await.map_err(CliError::failed)?;
     }
-    if present.as_ref() != Some(&council) {
-        admin.set_council(council.clone()).await.map_err(CliError::failed)?;
-    }
-    output.print(text.as_bytes(), &council_value(&council))
+    admin.set_council(council.clone()).await.map_err(CliError::failed)?;
+    output.print(words::council(council).as_bytes(), &council_value(council))
 }
 
 fn council_value(council: &Council) -> Value {

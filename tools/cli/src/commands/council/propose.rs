@@ -11,12 +11,13 @@ use bytes::Bytes;
 use clap::Args;
 use jiff::Timestamp;
 use lockstep_client::proof::Request;
-use lockstep_client::{Credentials, Draft};
+use lockstep_client::{Credentials, Draft, SignedAdmin};
 use lockstep_types::LogTime;
 use lockstep_types::control::Control;
 
 use super::file::ProposalFile;
-use super::{connect, print_proposal};
+use super::possession::{SEATING, check_keys, new_councils};
+use super::{check_may_seat, connect, own_key, print_proposal, read_status, withdrawal};
 use crate::connect::options::ServiceOptions;
 use crate::output::Output;
 use crate::{CliError, values};
@@ -35,8 +36,13 @@ pub struct ProposeArgs {
     /// Propose this encoded request, as a refusal prints it, instead of a command.
     #[arg(long, value_name = "HEX", conflicts_with = "command")]
     request: Option<String>,
+    /// Propose to withdraw the proposal with this number, instead of a command.
+    ///
+    /// That is the next proposal, however many members have approved it, or the last one, if it has requests left.
+    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["command", "request"])]
+    withdraw: Option<u64>,
     /// The command, without `lockstep` and without the options that locate the service.
-    #[arg(last = true, value_name = "COMMAND", required_unless_present = "request")]
+    #[arg(last = true, value_name = "COMMAND", required_unless_present_any = ["request", "withdraw"])]
     pub(crate) command: Vec<OsString>,
     #[command(flatten)]
     pub(crate) service: ServiceOptions,
@@ -53,10 +59,8 @@ pub async fn propose(
 ) -> Result<(), CliError> {
     let admin = connect(&args.service).await?;
     let service = admin.genesis().service;
-    let status = admin.council(0).await.map_err(CliError::failed)?;
-    let Some(council) = &status.council else {
-        return Err(CliError::Unmet("the service has no council; `lockstep council set` gives it one".to_owned()));
-    };
+    let status = read_status(&admin).await?;
+    let Some(council) = &status.council else { return propose_first_council(args, &admin, output, run).await };
     let name = args.file.display();
     let number = status.passed + 1;
 
@@ -64,6 +68,9 @@ pub async fn propose(
     let mut requests = Vec::new();
     let mut extended = None;
     if args.file.exists() {
+        if args.withdraw.is_some() {
+            return Err(CliError::Usage(format!("{name} exists, and a withdrawal needs a file of its own")));
+        }
         let file = ProposalFile::read(&args.file)?;
         let is_next = file.proposal.service == service && file.proposal.number == number;
         if !is_next || !file.approvals.is_empty() {
@@ -74,9 +81,9 @@ pub async fn propose(
         extended = Some(file.proposal);
     }
 
-    let new = match &args.request {
-        Some(digits) => decode_request(digits)?,
-        None => record(&args.service, run).await?,
+    let new = match args.withdraw {
+        Some(withdrawn) => vec![withdrawal::request(withdrawn, &status)?],
+        None => new_requests(args, run).await?,
     };
     // A membership change ends the epoch that it names, so a second change for that epoch would fail.
     let epoch = |request: &Bytes| match Request::decode(&**request) {
@@ -98,17 +105,71 @@ pub async fn propose(
 
     let expires = match &extended {
         Some(proposal) if args.expires.is_none() => proposal.expires,
-        _ => {
-            let lifetime = args.expires.unwrap_or(LIFETIME);
-            let seconds = Timestamp::now().as_second().unsigned_abs().saturating_add(lifetime.as_secs());
-            LogTime::from_millis(seconds.saturating_mul(1000))
-        }
+        _ => expiry(args),
     };
     let file = ProposalFile::new(service, number, expires, requests);
     let mut file = file.map_err(|cause| CliError::Usage(format!("cannot propose this: {cause}")))?;
+    let mut signers = "each member signs it";
+    if !new_councils(&file.requests).is_empty() {
+        file.claimed_council = Some(council.clone());
+        signers = "the present and the new members sign it";
+    }
     file.write(&args.file, extended.as_ref())?;
-    let note = format!("\nwrote {name}; each member signs it with `lockstep council approve`");
+    let note = format!("\nwrote {name}; {signers} with `lockstep council approve`");
     print_proposal(&file, output, &note)
+}
+
+/// Writes the proposal with which the members of the first council prove that they hold their keys.
+async fn propose_first_council(
+    args: &ProposeArgs,
+    admin: &SignedAdmin,
+    output: Output,
+    run: impl AsyncFnOnce(ServiceOptions) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    // Another command would be refused in the end, possibly after long work.
+    let may_set_council = args.request.is_some() || args.command.first().is_some_and(|word| word == "council");
+    let requests = if may_set_council { new_requests(args, run).await? } else { Vec::new() };
+    let Some(council) = new_councils(&requests).pop() else {
+        // A key that is not authorized learns nothing about the council, so its refusal is the error to report.
+        admin.council(0).await.map_err(CliError::failed)?;
+        return Err(CliError::Unmet("the service has no council; propose `council set` first".to_owned()));
+    };
+    check_may_seat(admin, own_key(&args.service)?, &council)?;
+
+    let name = args.file.display();
+    if args.file.exists() {
+        return Err(CliError::Usage(format!("{name} exists; choose another name")));
+    }
+    let file = ProposalFile::new(admin.genesis().service, SEATING, expiry(args), requests);
+    let mut file = file.map_err(|cause| CliError::Usage(format!("cannot propose this: {cause}")))?;
+    file.write(&args.file, None)?;
+    let note = format!(
+        "\nwrote {name}; each member signs it with `lockstep council approve`, and then you run `lockstep council \
+         submit`, which cannot be undone"
+    );
+    print_proposal(&file, output, &note)
+}
+
+/// Returns the expiry of a proposal whose lifetime starts now.
+fn expiry(args: &ProposeArgs) -> LogTime {
+    let lifetime = args.expires.unwrap_or(LIFETIME);
+    let seconds = Timestamp::now().as_second().unsigned_abs().saturating_add(lifetime.as_secs());
+    LogTime::from_millis(seconds.saturating_mul(1000))
+}
+
+/// Returns the requests that `--request` or the command stands for.
+async fn new_requests(
+    args: &ProposeArgs,
+    run: impl AsyncFnOnce(ServiceOptions) -> Result<(), CliError>,
+) -> Result<Vec<Bytes>, CliError> {
+    let requests = match &args.request {
+        Some(digits) => decode_request(digits)?,
+        None => record(&args.service, run).await?,
+    };
+    for council in new_councils(&requests) {
+        check_keys(&council)?;
+    }
+    Ok(requests)
 }
 
 /// Decodes the value of `--request`, and returns it after any request that must precede it.

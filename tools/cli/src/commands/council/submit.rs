@@ -10,11 +10,11 @@ use clap::Args;
 use lockstep_client::proof::{PublicKey, Request, Signer};
 use lockstep_client::{SignedAdmin, SignedAdminError};
 use lockstep_types::Command;
-use lockstep_types::control::Control;
 use lockstep_types::council::{Council, Proposal, Resolution};
 
 use super::file::ProposalFile;
-use super::{connect, resolution_value, words};
+use super::possession::{self, SEATING, new_councils};
+use super::{check_may_seat, connect, council_value, own_key, read_status, resolution_value, seat, words};
 use crate::CliError;
 use crate::commands::machine::deploy::Deployer;
 use crate::connect::credentials;
@@ -34,8 +34,11 @@ pub struct SubmitArgs {
 }
 
 pub(super) async fn submit(args: &SubmitArgs, output: Output) -> Result<(), CliError> {
-    let file = merge(&args.files)?;
+    let mut file = merge(&args.files)?;
     let admin = connect(&args.service).await?;
+    if file.proposal.number == SEATING {
+        return submit_first_council(&file, &admin, &args.service, output).await;
+    }
     let count = file.requests.len();
 
     // The submitter must keep its access until it has sent the last request and read the result.
@@ -43,7 +46,8 @@ pub(super) async fn submit(args: &SubmitArgs, output: Output) -> Result<(), CliE
     if own_key.is_some_and(|key| file.requests.contains(&Request::RevokeClientKey(key).encode())) {
         return Err(CliError::Usage("the proposal revokes your key; submit it with other --credentials".to_owned()));
     }
-    let council = admin.council(0).await.map_err(CliError::failed)?.council;
+    let status = admin.council(0).await.map_err(CliError::failed)?;
+    let council = status.council;
     if let (Some(key), Some(council)) = (own_key, &council)
         && ends_membership(&file, council, key)
     {
@@ -60,8 +64,33 @@ pub(super) async fn submit(args: &SubmitArgs, output: Output) -> Result<(), CliE
                 "proposal {number} has passed already, in block {height}, and is done"
             )));
         }
-        Some(earlier) => earlier,
-        None => pass(&admin, council.as_ref(), &file).await?,
+        Some(earlier) if earlier.proposal.number < status.passed => {
+            let number = earlier.proposal.number;
+            return Err(CliError::Failed(format!(
+                "proposal {number} has passed, but proposal {} has withdrawn or replaced it after {} of {count} \
+                 requests",
+                number + 1,
+                earlier.done
+            )));
+        }
+        Some(earlier) => {
+            // This copy of the file may lack signatures that the service has recorded.
+            for (_, approval) in &earlier.approvals {
+                file.add_approval(*approval)?;
+            }
+            for new in new_councils(&file.requests[earlier.done as usize..]) {
+                possession::check(&new, council.as_ref(), &file.approvals).await?;
+            }
+            earlier
+        }
+        None => {
+            // The service refuses any other proposal, with a more exact cause.
+            let is_next = file.proposal.service == admin.genesis().service && file.proposal.number == status.passed + 1;
+            if is_next && let Some(council) = &council {
+                check_change_of_council(&file, council).await?;
+            }
+            pass(&admin, council.as_ref(), &file).await?
+        }
     };
 
     let mut replies = String::new();
@@ -94,13 +123,55 @@ pub(super) async fn submit(args: &SubmitArgs, output: Output) -> Result<(), CliE
     output.print(format!("{}{replies}", words::resolution(&resolution)).as_bytes(), &resolution_value(&resolution))
 }
 
+/// Gives the service its first council, if enough of the members have signed.
+async fn submit_first_council(
+    file: &ProposalFile,
+    admin: &SignedAdmin,
+    service: &ServiceOptions,
+    output: Output,
+) -> Result<(), CliError> {
+    // No replica sees this proposal, so the command makes the checks that a replica makes for the others.
+    let own_service = admin.genesis().service;
+    if file.proposal.service != own_service {
+        let other = file.proposal.service;
+        return Err(CliError::Unmet(format!("the proposal is for service {other}, not for {own_service}")));
+    }
+    let council = new_councils(&file.requests).pop().expect("a file with this number sets a council");
+    match read_status(admin).await?.council {
+        Some(present) if present == council => {
+            return output.print(words::council(&council).as_bytes(), &council_value(&council));
+        }
+        Some(_) => {
+            return Err(CliError::Unmet("the service has a council already; propose the change again".to_owned()));
+        }
+        None => {}
+    }
+    file.check_expiry()?;
+
+    let own_key = own_key(service)?;
+    check_may_seat(admin, own_key, &council)?;
+    possession::check(&council, None, &file.approvals).await?;
+    seat(admin, own_key, &council, output).await
+}
+
+/// Checks a proposal that may replace the `present` council. Once it has passed, any client can execute it.
+async fn check_change_of_council(file: &ProposalFile, present: &Council) -> Result<(), CliError> {
+    if file.claimed_council.as_ref().is_some_and(|claimed| claimed != present) {
+        return Err(CliError::Unmet(
+            "the file misstates the present council, so its signers were shown the wrong changes; propose it again"
+                .to_owned(),
+        ));
+    }
+    for new in new_councils(&file.requests) {
+        possession::check(&new, Some(present), &file.approvals).await?;
+    }
+    Ok(())
+}
+
 /// Returns whether `key` is a member of `council`, and the proposal sets a council without it.
 fn ends_membership(file: &ProposalFile, council: &Council, key: PublicKey) -> bool {
-    let drops_key = |request: &Bytes| match Control::decode(request) {
-        Ok(Control::SetCouncil(new)) => new.member(&key.0).is_none(),
-        _ => false,
-    };
-    council.member(&key.0).is_some() && file.requests.iter().any(drops_key)
+    let drops_key = new_councils(&file.requests).iter().any(|new| new.member(&key.0).is_none());
+    council.member(&key.0).is_some() && drops_key
 }
 
 /// Reads copies of one proposal, and collects their approvals.
@@ -108,13 +179,16 @@ fn merge(paths: &[PathBuf]) -> Result<ProposalFile, CliError> {
     let mut merged = ProposalFile::read(&paths[0])?;
     for path in &paths[1..] {
         let copy = ProposalFile::read(path)?;
-        if copy.proposal != merged.proposal {
+        // A signer may have deleted the claim, but must not have been shown another one.
+        let claims = merged.claimed_council.as_ref().zip(copy.claimed_council.as_ref());
+        if copy.proposal != merged.proposal || claims.is_some_and(|(one, other)| one != other) {
             return Err(CliError::Usage(format!(
                 "{} and {} are different proposals",
                 paths[0].display(),
                 path.display()
             )));
         }
+        merged.claimed_council = merged.claimed_council.or(copy.claimed_council);
         for approval in copy.approvals {
             merged.add_approval(approval)?;
         }
@@ -133,7 +207,9 @@ async fn pass(admin: &SignedAdmin, council: Option<&Council>, file: &ProposalFil
     let is_member = |key| council.is_some_and(|council| council.member(&key).is_some());
     let (approvals, others): (Vec<_>, Vec<_>) =
         file.approvals.iter().copied().partition(|approval| is_member(approval.key));
-    for other in others {
+    // The signature of a newcomer is a proof of possession, and not meant as an approval.
+    let councils = new_councils(&file.requests);
+    for other in others.iter().filter(|other| councils.iter().all(|new| new.member(&other.key).is_none())) {
         eprintln!("lockstep: the approval of {} does not count, because it is not a member", PublicKey(other.key));
     }
     let result = admin.pass(file.proposal.clone(), approvals).await;
