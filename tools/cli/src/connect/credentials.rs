@@ -101,7 +101,10 @@ pub fn with_remedy(message: String) -> String {
     if !is_unauthorized || is_unapproved {
         return message;
     }
-    format!("{message}; the admin can authorize the key with `lockstep key add`, and `lockstep key show DIR` prints it")
+    format!(
+        "{message}; the admin can authorize the key with `lockstep key add`, or a council with a proposal of that \
+         command, and `lockstep key show DIR` prints it"
+    )
 }
 
 /// Returns the error for `what`, which the crash model does not have.

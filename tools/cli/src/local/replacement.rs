@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use lockstep_types::{FaultModel, Slot};
 
 use crate::local::directory::admin_directory;
+use crate::local::proposal::NextProposal;
 use crate::local::running::credentials_next_to;
 use crate::text::{absolute, quoted};
 
@@ -22,24 +23,26 @@ pub struct Replacement<'a> {
     pub data: Option<&'a Path>,
     /// The member to remove once the new replica votes. `None` if it has already been removed.
     pub old: Option<Slot>,
+    /// Set if a council governs the service. The commands then write the next proposal of the replacement.
+    pub proposal: Option<NextProposal>,
 }
 
 impl Replacement<'_> {
     /// Returns the commands, one per line. They can be pasted together into a shell in any directory. They are joined
     /// by `&&`, so the old voter is removed only after the new one was added.
     pub fn commands(&self, model: FaultModel) -> Vec<String> {
-        let options = options(self.others, self.token);
+        let command = |arguments: String| admin_command(&arguments, self.others, self.token, self.proposal);
         let mut commands = Vec::new();
         if let Some(data) = self.data {
             commands.push(move_away(data));
         }
         if let (FaultModel::Byzantine, Some(old)) = (model, self.old) {
             // This command waits for the old process to end.
-            commands.push(format!("lockstep members replace {old} --with {}{options}", quoted(self.address)));
+            commands.push(command(format!("members replace {old} --with {}", quoted(self.address))));
         } else {
-            commands.push(format!("lockstep members add {} --voter{options}", self.address));
+            commands.push(command(format!("members add {} --voter", self.address)));
             if let Some(old) = self.old {
-                commands.push(removal(old, self.others, self.token));
+                commands.push(removal(old, self.others, self.token, self.proposal));
             }
         }
 
@@ -57,25 +60,31 @@ fn move_away(data: &Path) -> String {
 }
 
 /// Returns the command that removes a replaced member.
-pub fn removal(old: Slot, others: &[String], token: Option<&Path>) -> String {
-    format!("lockstep members remove {old}{}", options(others, token))
+pub fn removal(old: Slot, others: &[String], token: Option<&Path>, proposal: Option<NextProposal>) -> String {
+    admin_command(&format!("members remove {old}"), others, token, proposal)
 }
 
-/// Returns the options with which a command reaches the replicas at `others` as their admin.
-fn options(others: &[String], token: Option<&Path>) -> String {
+/// Returns the command that makes or proposes a change at the replicas at `others`.
+fn admin_command(arguments: &str, others: &[String], token: Option<&Path>, proposal: Option<NextProposal>) -> String {
     let option = |name: &str, path: &Path| format!(" {name} {}", quoted(absolute(path).display()));
-    let mut options = format!(" --endpoints {}", others.join(","));
-    let Some(token) = token else { return options };
+    let mut service = format!(" --endpoints {}", others.join(","));
+    let mut token_file = String::new();
+    let mut credentials = String::new();
+    if let Some(token) = token {
+        // The admin's certificate makes the token unnecessary.
+        match token.parent().and_then(admin_directory) {
+            Some(directory) => service += &option("--tls", &directory),
+            None => token_file = option("--admin-token-file", token),
+        }
+        if let Some(directory) = credentials_next_to(token) {
+            credentials = option("--credentials", &directory);
+        }
+    }
 
-    // The admin's certificate makes the token unnecessary.
-    match token.parent().and_then(admin_directory) {
-        Some(directory) => options += &option("--tls", &directory),
-        None => options += &option("--admin-token-file", token),
-    }
-    if let Some(directory) = credentials_next_to(token) {
-        options += &option("--credentials", &directory);
-    }
-    options
+    let Some(proposal) = proposal else { return format!("lockstep {arguments}{service}{token_file}{credentials}") };
+    // `council propose` locates the service, and only the proposed command takes a token.
+    let arguments = proposal.arguments(&format!("{service}{credentials}"), &format!("{arguments}{token_file}"));
+    format!("lockstep {arguments}")
 }
 
 /// Returns an unused path next to `data`, ending in `.old` or `.old-N`.
@@ -105,6 +114,7 @@ mod tests {
             token: Some(Path::new("/nowhere/a b/admin-token")),
             data: None,
             old: Some(Slot::new(2)),
+            proposal: None,
         };
         let options = "--endpoints 127.0.0.1:9000,127.0.0.1:9020 --admin-token-file '/nowhere/a b/admin-token'";
         let add = format!("lockstep members add 127.0.0.1:9010 --voter {options}");

@@ -81,7 +81,7 @@ impl ServiceSource for LocalSource {
                 admin.token.admin_token_file = credentials::token_file_of(&rows);
             }
 
-            let diagnosis = why::diagnose(&rows);
+            let diagnosis = why::diagnose(&rows, &admin.service).await;
             Ok(Observation { name: self.name.clone(), admin: admin.clone(), lacks_admin: None, rows, diagnosis })
         })
     }

@@ -15,6 +15,7 @@ use super::faults::{self, Fault, FaultyReplica, Observation};
 use super::fleet::{ADMIN_TIMEOUT, Fleet, Process, Replica, ReportedHealth, StopReason};
 use super::web::Web;
 use crate::CliError;
+use crate::local::proposal::{NEXT_STEPS, NextProposal};
 use crate::local::replacement::Replacement;
 use crate::view::replica_messages::{is_log_recovery, with_subject};
 
@@ -258,14 +259,14 @@ impl Fleet {
                 let names: Vec<&str> = missing.iter().filter_map(|text| text.split(' ').next()).collect();
                 print_line!("waiting for {} before {before}: {}", names.join(" and "), missing.join("; "));
             }
-            self.advise(&statuses)?;
+            self.advise(&statuses).await?;
             self.supervise_until(sleep(POLL_INTERVAL)).await?;
         }
     }
 
     /// Prints replacement advice, once, for each faulty replica. Once the user has moved such a replica's directory
     /// away, kills its process so that a new replica starts in its place.
-    fn advise(&mut self, statuses: &[Option<ReplicaStatus>]) -> Result<(), StopReason> {
+    async fn advise(&mut self, statuses: &[Option<ReplicaStatus>]) -> Result<(), StopReason> {
         let Some((_, leader)) = ready_leader(statuses) else { return Ok(()) };
         let Some(membership) = newest_membership(statuses) else { return Ok(()) };
         let first_voters = leader.genesis.as_ref().map(|genesis| genesis.voters.clone()).unwrap_or_default();
@@ -289,30 +290,38 @@ impl Fleet {
                 Fault::Retired(_) | Fault::Removed if is_gone => self.send_sigkill(found.index)?,
                 // The next restart creates a new replica.
                 Fault::StartFailure(_) if is_gone => {}
-                Fault::StartFailure(_) | Fault::Lost | Fault::Retired(_) | Fault::Removed => self.advise_on(found),
+                Fault::StartFailure(_) | Fault::Lost | Fault::Retired(_) | Fault::Removed => {
+                    self.advise_on(found).await?
+                }
             }
         }
         Ok(())
     }
 
     /// Prints the commands that replace a replica, unless the same advice was the last one printed for it.
-    fn advise_on(&mut self, FaultyReplica { index, fault, old }: FaultyReplica) {
+    async fn advise_on(&mut self, FaultyReplica { index, fault, old }: FaultyReplica) -> Result<(), StopReason> {
         let advice = (fault, old);
         let replica = &mut self.replicas[index];
         let before = replica.advised.replace(advice.clone());
         if before.as_ref() == Some(&advice) {
-            return;
+            return Ok(());
         }
         let (fault, old) = advice;
         replica.slot = old.or(replica.slot);
         replica.reported = ReportedHealth::Unhealthy;
         let name = self.name(index);
-        let replica = &self.replicas[index];
         // The user is already running the replacement commands.
         if fault == Fault::Lost && before.is_some_and(|(before, _)| before.must_move_directory()) {
             print_event!("{name} restarted with an empty directory and is waiting to be added");
-            return;
+            return Ok(());
         }
+
+        let admin = self.service_admin()?;
+        let proposal = match admin.signed() {
+            Some(signed) => self.supervise_until(NextProposal::of(signed)).await?,
+            None => None,
+        };
+        let replica = &self.replicas[index];
         let address = self.ports.client(index).to_string();
         let others = (0..self.len()).filter(|other| *other != index);
         let others: Vec<String> = others.map(|other| self.ports.client(other).to_string()).collect();
@@ -322,6 +331,7 @@ impl Fleet {
             token: Some(&self.token),
             data: fault.must_move_directory().then_some(replica.data.as_path()),
             old,
+            proposal,
         };
         print_event!("{name} {}", fault.describe());
         print_line!("  data: {}, log: {}", replica.data.display(), replica.log.display());
@@ -330,7 +340,11 @@ impl Fleet {
         for command in replacement.commands(model) {
             print_line!("    {command}");
         }
+        if proposal.is_some() {
+            print_line!("  {NEXT_STEPS}; `lockstep why` then prints the next one");
+        }
         print_line!("  the new replica starts automatically");
+        Ok(())
     }
 
     /// Waits for a leader other than the process that reported `before`. The same replica counts after a restart.
@@ -364,7 +378,7 @@ impl Fleet {
             }
             self.report_hung_replicas();
             self.publish_web_targets(&statuses);
-            self.advise(&statuses)?;
+            self.advise(&statuses).await?;
             web.publish(self);
             // The wait for a request from the console is also the pause between two polls.
             let received = self.supervise_until(timeout(WATCH_INTERVAL, web.requests.recv())).await?;

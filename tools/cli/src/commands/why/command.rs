@@ -8,11 +8,13 @@ use super::local::LocalService;
 use super::{Context, Diagnosis, of_replicas};
 use crate::CliError;
 use crate::commands::status::missing_members;
+use crate::connect::credentials::{self, Need};
 use crate::connect::options::ServiceOptions;
 use crate::connect::survey::survey_all_sites;
+use crate::local::proposal::NextProposal;
 use crate::local::running::SERVICES_DIR;
 use crate::output::{Output, OutputOptions};
-use crate::view::{self, Row};
+use crate::view::{self, Row, agreement};
 
 /// Arguments of `why`.
 #[derive(Debug, Args)]
@@ -32,13 +34,33 @@ pub struct WhyArgs {
 pub async fn run(args: WhyArgs) -> Result<(), CliError> {
     let rows = fetch_statuses(&args.service).await?;
     view::check_any_service_id(&rows, args.service.service_id)?;
-    print(args.output.output, &diagnose(&rows))
+    print(args.output.output, &diagnose(&rows, &args.service).await)
 }
 
 /// Diagnoses a service outside Kubernetes.
-pub fn diagnose(rows: &[Row]) -> Diagnosis {
+pub async fn diagnose(rows: &[Row], service: &ServiceOptions) -> Diagnosis {
     let local_service = LocalService::of(rows, Path::new(SERVICES_DIR));
-    of_replicas(rows, &Context { local_service, ..Context::local() })
+    let context = Context { local_service, ..Context::local() };
+    let diagnosis = of_replicas(rows, &context);
+
+    // No status shows a council. It takes a signed request to find one, so that is sent only if there is advice to
+    // give and a quorum to answer.
+    let may_advise_proposal =
+        agreement::is_byzantine(rows) && !diagnosis.findings.is_empty() && view::availability::has_seen_quorum(rows);
+    if !may_advise_proposal {
+        return diagnosis;
+    }
+    let proposal = next_proposal(service.clone()).await;
+    of_replicas(rows, &Context { proposal, ..context })
+}
+
+/// Returns `None` unless there are credentials, and the service confirms that it has a council.
+async fn next_proposal(mut service: ServiceOptions) -> Option<NextProposal> {
+    if service.credentials.is_none() {
+        credentials::attach(&mut service, Need::ClientKey).await.ok()?;
+    }
+    let admin = service.signed_admin().ok()??;
+    NextProposal::of(&admin).await
 }
 
 /// Fetches the status of every member, with a failed row for each member that is unreachable.

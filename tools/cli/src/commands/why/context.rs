@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use lockstep_types::{CodeId, ReplicaId, Slot};
 
 use super::local::LocalService;
+use crate::local::proposal::NextProposal;
 use crate::output::tools::Tools;
 use crate::view::Row;
 
@@ -29,6 +30,8 @@ pub struct Context {
     pub wanted_code: Option<CodeId>,
     /// The service's files, if it runs on this machine.
     pub local_service: LocalService,
+    /// Set if a council is known to govern the service.
+    pub proposal: Option<NextProposal>,
 }
 
 impl Context {
@@ -47,6 +50,7 @@ impl Context {
             pods: BTreeMap::new(),
             wanted_code: None,
             local_service: LocalService::default(),
+            proposal: None,
         }
     }
 
@@ -64,12 +68,21 @@ impl Context {
             pods,
             wanted_code: None,
             local_service: LocalService::default(),
+            proposal: None,
         }
     }
 
     /// Returns the Lockstep command with these arguments.
     pub fn command(&self, rest: &str) -> String {
         format!("{} {rest}", self.program)
+    }
+
+    /// Returns the arguments that make an admin's change, or that propose it to the council.
+    pub(super) fn change(&self, arguments: &str) -> String {
+        match self.proposal {
+            Some(proposal) => proposal.arguments("", arguments),
+            None => arguments.to_owned(),
+        }
     }
 
     /// Returns a replica's display name: its pod, or its slot and address.

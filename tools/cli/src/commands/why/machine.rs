@@ -53,7 +53,7 @@ pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
             false => "upload and activate the state machine's module",
         };
         let finding = Finding::new(Severity::Down, Reason::NoCode, service, message, next);
-        found.push(finding.with_command(context.command("machine upload")));
+        found.push(finding.with_command(context.command(&context.change("machine upload"))));
     }
     found
 }
@@ -75,7 +75,8 @@ fn failing_timer(rows: &[Row], context: &Context) -> Option<Finding> {
     let failures = rows.iter().filter_map(|row| row.timer_failure.as_ref()).filter(|failure| is_timer(&failure.timer));
     let failure = failures.filter(|failure| failure.is_recent()).min_by_key(|failure| failure.age)?;
     let message = format!("timer {} fails and fires again: {}", one_line(&failure.timer), one_line(&failure.error));
-    let next = "correct the timer handler and upgrade the code, or repair the state; `timers cancel` drops timers";
+    let cancel = context.change("timers cancel");
+    let next = &format!("correct the timer handler and upgrade the code, or repair the state; `{cancel}` drops timers");
     let finding = Finding::new(Severity::Wrong, Reason::TimerFailing, &context.service, message, next);
     Some(finding.with_command(context.command("timers --failing")))
 }

@@ -34,6 +34,7 @@ mod rollback;
 mod sites;
 mod tls;
 
+use crate::local::proposal::{NEXT_STEPS, PROPOSE};
 use crate::view::Row;
 
 pub use command::{WhyArgs, diagnose, fetch_statuses, print, run};
@@ -45,7 +46,14 @@ pub use replicas::findings as replica_findings;
 /// Diagnoses a service from its replicas' statuses alone.
 pub fn of_replicas(rows: &[Row], context: &Context) -> Diagnosis {
     let redundancy = Redundancy::of(Some(rows), Some(&[]), context);
-    Diagnosis::new(&context.service, replicas::findings(rows, context, &redundancy))
+    let mut findings = replicas::findings(rows, context, &redundancy);
+    for finding in &mut findings {
+        let command = finding.command.as_deref().unwrap_or_default();
+        if finding.next.contains(PROPOSE) || command.contains(PROPOSE) {
+            finding.next += &format!("; {NEXT_STEPS}; then run `why` again");
+        }
+    }
+    Diagnosis::new(&context.service, findings)
 }
 
 #[cfg(test)]

@@ -44,9 +44,10 @@ fn paused(status: &OutboxStatus, context: &Context) -> Option<Finding> {
     }
     let severity = if waiting == 0 { Severity::Note } else { Severity::Wrong };
     let message = format!("a restore or an admin has paused delivery, with a backlog of {waiting}");
-    let next = "check that no other copy of the service delivers, then run `outbox resume`";
+    let resume = context.change("outbox resume");
+    let next = &format!("check that no other copy of the service delivers, then run `{resume}`");
     let finding = Finding::new(severity, Reason::DeliveryPaused, &context.service, message, next);
-    Some(finding.with_command(context.command("outbox resume")))
+    Some(finding.with_command(context.command(&resume)))
 }
 
 /// Returns a finding if messages wait for a destination that is not declared, or have waited too long.
@@ -59,7 +60,8 @@ fn undelivered(backlog: &Backlog, status: &OutboxStatus, now: LogTime, context: 
 
     if status.declaration.destination(&backlog.destination).is_none() {
         let message = format!("has a backlog of {count}, but is not declared");
-        let next = "add it to spec.stateMachine.wasm.destinations, or end its messages with `outbox cancel`";
+        let cancel = context.change("outbox cancel");
+        let next = &format!("add it to spec.stateMachine.wasm.destinations, or end its messages with `{cancel}`");
         return Some(about_backlog(backlog, Reason::DestinationUndeclared, message, next, context));
     }
 
@@ -79,7 +81,8 @@ fn unhandled(backlog: &Backlog, rows: &[Row], context: &Context) -> Option<Findi
     }
     let error = last_error(rows, |name| name.starts_with(&format!("answer {}/", backlog.destination)));
     let message = format!("the state machine fails on {} of its answers{error}", backlog.unhandled);
-    let next = "correct the answer handler and upgrade the code, or drop an answer with `outbox discard`";
+    let discard = context.change("outbox discard");
+    let next = &format!("correct the answer handler and upgrade the code, or drop an answer with `{discard}`");
     Some(about_backlog(backlog, Reason::AnswerFailing, message, next, context))
 }
 

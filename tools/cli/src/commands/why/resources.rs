@@ -66,7 +66,7 @@ fn quota(rows: &[Row], context: &Context) -> Option<Finding> {
         }
         (true, false) => "raise spec.quota",
         (false, true) => "give the replicas more memory and disk, from which the quota is derived",
-        (false, false) => "raise the quota with `lockstep quota set SIZE`",
+        (false, false) => &format!("raise the quota with `lockstep {}`", context.change("quota set SIZE")),
     };
     let next = format!("{}, or {raise}", shrink_advice(rows));
     Some(Finding::new(Severity::Wrong, Reason::QuotaNearlyFull, &context.service, message, &next))
@@ -81,7 +81,10 @@ fn capacity(rows: &[Row], context: &Context) -> Option<Finding> {
             "lower or remove spec.quota, or raise the memory limit in spec.pod.resources and spec.storage.size"
         }
         (false, true) => "give the replicas more memory and disk",
-        (false, false) => "lower the quota with `lockstep quota set auto`, or give the replicas more memory and disk",
+        (false, false) => &format!(
+            "lower the quota with `lockstep {}`, or give the replicas more memory and disk",
+            context.change("quota set auto")
+        ),
     };
     Some(Finding::new(Severity::Wrong, Reason::QuotaAboveCapacity, &context.service, message, next))
 }
