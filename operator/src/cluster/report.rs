@@ -133,9 +133,23 @@ async fn transitions(context: &Context, reference: &ObjectReference, before: &St
     for (type_, reason, note) in changes(before, after) {
         publish(context, reference, None, type_, &reason, &note).await;
     }
-    if let Some(event) = code_event(before, after) {
+    for event in [code_event(before, after), restored_code_event(before, after)].into_iter().flatten() {
         record(context, reference, &event).await;
     }
+}
+
+/// Returns a warning when a restore has brought other code than the spec names. The activation may take only a moment,
+/// so the condition is not enough.
+fn restored_code_event(before: &Status, after: &Status) -> Option<Event> {
+    let code = after.code.as_ref().filter(|_| before.code.is_none())?;
+    let wanted = code.sha256_at_restore.as_ref()?;
+    let note = format!(
+        "the restored data belongs to code {}, but the spec names code {wanted}, which migrates it, even if it is \
+         older, unless spec.restore.keepCode is set",
+        code.sha256
+    );
+    let reason = Reason::RestoredCodeDiffers.to_string();
+    Some(Event { type_: EventType::Warning, reason, note: Some(note), action: "Restore".to_owned(), secondary: None })
 }
 
 /// Returns an event for a new version of the code, or for a new step towards one.
@@ -350,6 +364,17 @@ mod tests {
         for (before, after) in [(&compiling, &compiling), (&active, &active), (&compiling, &failed)] {
             assert_eq!(action(before, after), None);
         }
+    }
+
+    #[test]
+    fn restore_of_other_code_raises_one_warning() {
+        let mut restored = Status::default();
+        restored.code.get_or_insert_default().sha256 = "aa".to_owned();
+        assert!(restored_code_event(&Status::default(), &restored).is_none());
+        restored.code.get_or_insert_default().sha256_at_restore = Some("bb".to_owned());
+        let note = restored_code_event(&Status::default(), &restored).and_then(|event| event.note).unwrap();
+        assert!(note.contains("code aa") && note.contains("code bb"), "{note}");
+        assert!(restored_code_event(&restored, &restored).is_none());
     }
 
     #[test]

@@ -124,7 +124,10 @@ impl Site {
         destinations.sort();
         let (keys, events) = spec.retention_seconds()?;
         let limits = code.map(|code| format!("{},{}", code.limits.steps, code.limits.memory_bytes));
+        // Any site can become the primary, which activates the code.
+        let keeps_code = spec.restore.as_ref().is_some_and(|restore| restore.keep_code);
         let settings = [
+            ("restore.keepCode", Some(keeps_code.to_string())),
             ("stateMachine.wasm.sha256", code.map(|code| code.id.to_string())),
             ("stateMachine.wasm.limits", limits),
             ("stateMachine.wasm.destinations", Some(destinations.join(","))),

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
-use lockstep_guests::{failing_migration, global_counter, probe};
+use lockstep_guests::{failing_migration, global_counter, migrating_probe, probe};
 use lockstep_tidy::{read, root};
 use lockstep_wasm::Module;
 use rustix::process::{Signal, kill_process};
@@ -238,4 +238,81 @@ fn new_project_is_not_overwritten_and_must_be_built() {
     project.fails(&["machine", "new", "../up", "--language", "go"], 2, "invalid name");
     project.fails(&["machine", "build"], 2, "is not a state machine project");
     project.fails(&["dev", "ledger/service.yaml"], 2, "run `lockstep machine build`");
+}
+
+impl Project {
+    /// Returns a project with one replica, whose resource has this `spec.restore` and names `code`.
+    fn restoring(code: &[u8], restore: &str) -> Self {
+        let project = Project::new(code);
+        project.rebuild(code, restore);
+        project
+    }
+
+    fn rebuild(&self, code: &[u8], restore: &str) {
+        let resource = read(&root().join("examples/bank.yaml")).replace(&"0".repeat(64), &hash(code));
+        self.write("bank.wasm", code);
+        self.write("service.yaml", resource.replace("replicas: 3", &format!("replicas: 1\n  {restore}")));
+    }
+
+    fn await_restore(&self) -> Dev {
+        let mut dev = Dev::run(&mut self.dev(&[]));
+        dev.wait_for("waiting to be restored");
+        dev
+    }
+
+    fn variant(&self) -> String {
+        self.ok(&["query", "variant", "--timeout", "60s"]).trim().to_owned()
+    }
+}
+
+#[test]
+fn restore_names_the_code_that_migrates_it_or_keeps_its_own() {
+    const KEEP: &str = "restore: {manual: true, keepCode: true}";
+    const MIGRATE: &str = "restore: {manual: true}";
+    let good = probe(1);
+    let faulty = migrating_probe(2);
+    let names_both = |line: String| line.contains(&hash(&good)) && line.contains(&hash(&faulty));
+    let stop = |mut dev: Dev| {
+        dev.signal(Signal::INT);
+        assert_eq!(dev.exit_code(), Some(0));
+    };
+
+    let old = Project::restoring(&good, "");
+    let store = old.dir.path().join("store").display().to_string();
+    let restore = ["backup", "restore", "--store", &store, "--timeout", "60s"];
+    let dev = old.start();
+    old.ok(&["backup", "create", "--store", &store]);
+    stop(dev);
+
+    let migrated = Project::restoring(&faulty, MIGRATE);
+    let mut dev = migrated.await_restore();
+    assert!(migrated.ok(&restore).contains(&format!("the restored code is {}", hash(&good))));
+    assert!(names_both(dev.wait_for("which migrates it")));
+    dev.wait_for("ready after");
+    assert_eq!(migrated.variant(), "2");
+
+    // The field is set while the service waits, outlasts a restart, and holds back no other code.
+    let kept = Project::restoring(&faulty, MIGRATE);
+    let mut dev = kept.await_restore();
+    kept.rebuild(&faulty, KEEP);
+    assert_eq!(kept.json(&restore)["codeSha256"], hash(&good));
+    assert!(names_both(dev.wait_for("holds back")));
+    stop(dev);
+    let mut dev = kept.start();
+    assert_eq!(kept.variant(), "1");
+    for (code, variant) in [(&probe(3), "3"), (&faulty, "2")] {
+        kept.rebuild(code, KEEP);
+        dev.wait_for("is active");
+        assert_eq!(kept.variant(), variant);
+    }
+
+    let released = Project::restoring(&faulty, KEEP);
+    let mut dev = released.await_restore();
+    let volume = old.dir.path().join(".lockstep/bank/r1").display().to_string();
+    assert_eq!(released.json(&["recover", &volume, "--yes", "--timeout", "60s"])["codeSha256"], hash(&good));
+    dev.wait_for("ready after");
+    assert_eq!(released.variant(), "1");
+    released.rebuild(&faulty, "");
+    dev.wait_for("is active");
+    assert_eq!(released.variant(), "2");
 }

@@ -60,6 +60,12 @@ pub struct Restore {
     /// Start no Job, and wait until you have imported a state yourself, for example with kubectl lockstep import etcd.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub manual: bool,
+
+    /// Keep the code that the restored state contains, if stateMachine.wasm.sha256 names other code at the time of the
+    /// restore. Otherwise that code is activated, and migrates the restored data. The field holds back no other code,
+    /// so it can stay. Defaults to false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_code: bool,
 }
 
 impl Restore {

@@ -170,4 +170,8 @@ pub struct CodeStatus {
     /// The SHA-256 of the code that was active before. The service still stores it, so going back needs no source.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub previous_sha256: Option<String>,
+    /// The SHA-256 that the spec named when a restore brought other code. It is absent once that code is active, or the
+    /// spec has named another. spec.restore.keepCode holds back only this code.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sha256_at_restore: Option<String>,
 }

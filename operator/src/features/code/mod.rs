@@ -15,6 +15,7 @@ mod oci;
 mod pack;
 pub mod problem;
 pub mod puller;
+mod restored;
 mod status;
 
 use lockstep_api::reason::Reason;
@@ -40,6 +41,8 @@ pub enum Progress {
     WaitingForDestinations,
     /// This site must not activate the code now, for this reason.
     WaitingForSites(String),
+    /// `spec.restore.keepCode` keeps the code of the restored state.
+    HeldBack { restored: CodeId },
     /// The operator is fetching the code from this source and uploading it.
     Fetching(Source),
     /// The replicas are compiling the code, and will then activate it.
@@ -57,6 +60,7 @@ impl Progress {
             Progress::WaitingForUpload => Reason::WaitingForUpload,
             Progress::WaitingForDestinations => Reason::DestinationsNotDeclared,
             Progress::WaitingForSites(_) => Reason::WaitingForSites,
+            Progress::HeldBack { .. } => Reason::RestoredCodeDiffers,
             Progress::Fetching(_) => Reason::FetchingCode,
             Progress::Compiling => Reason::CompilingCode,
             Progress::Failed(problem) => problem.cause.reason(),
@@ -76,6 +80,10 @@ impl Progress {
                 format!("code {id} waits for its destinations; see the condition Delivering")
             }
             Progress::WaitingForSites(obstacle) => format!("code {id} is not active yet: {obstacle}"),
+            Progress::HeldBack { restored } => format!(
+                "spec.restore.keepCode keeps the restored code {restored} and holds back code {id}; remove the field, \
+                 or name other code"
+            ),
             Progress::Fetching(source) => format!("fetching code {id} from {source} and uploading it"),
             Progress::Compiling => format!("the replicas are compiling code {id}"),
             Progress::Failed(problem) => problem.message.clone(),

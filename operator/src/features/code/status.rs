@@ -5,7 +5,7 @@ use lockstep_api::resource::CodeStatus;
 use lockstep_types::Deployment;
 
 use crate::conditions::{AVAILABLE, CODE_ACTIVE, DEGRADED, Draft, PROGRESSING, READY, Report};
-use crate::features::code::{Progress, reporter};
+use crate::features::code::{Progress, reporter, restored};
 
 /// Problems of the pods and the members take precedence in the shared conditions, because the code cannot make
 /// progress without them.
@@ -13,13 +13,26 @@ impl Report for Progress {
     fn write(&self, Draft { service, observed, status, list, .. }: &mut Draft<'_>) {
         let Some(wanted) = &service.code else { return };
         let previous = &service.status;
-        status.code = match reporter(service, observed) {
-            Some((_, deployment)) => code_status(deployment),
+        let deployment = reporter(service, observed).map(|(_, deployment)| deployment);
+        let restored = deployment.and_then(|deployment| restored::differing_code(service, observed, deployment));
+        status.code = match deployment {
+            Some(deployment) => code_status(deployment),
             None => previous.code.clone(),
         };
+        if let Some(code) = &mut status.code {
+            let wanted_hash = wanted.id.to_string();
+            // While no replica reports, only a change of the spec ends the record.
+            let is_carried_over = code.sha256_at_restore.as_ref() == Some(&wanted_hash);
+            code.sha256_at_restore = (restored.is_some() || is_carried_over).then_some(wanted_hash);
+        }
 
         let reason = self.reason();
-        let message = self.describe(service, wanted.id);
+        let mut message = self.describe(service, wanted.id);
+        if let Some(restored) = restored
+            && !restored::is_kept(service)
+        {
+            message = format!("other code migrates the restored data of code {restored}: {message}");
+        }
         // The code does not change while the replicas are down, so the last report about this spec still holds.
         let last = previous.condition(CODE_ACTIVE).filter(|last| last.observed_generation == service.generation);
         if *self == Progress::Unknown && last.is_some() {
@@ -36,7 +49,11 @@ impl Report for Progress {
         }
         let idle = !list.holds(PROGRESSING) && !list.holds(DEGRADED);
         match self {
-            Progress::WaitingForUpload | Progress::WaitingForSites(_) | Progress::Fetching(_) | Progress::Compiling
+            Progress::WaitingForUpload
+            | Progress::WaitingForSites(_)
+            | Progress::HeldBack { .. }
+            | Progress::Fetching(_)
+            | Progress::Compiling
                 if idle =>
             {
                 list.push(PROGRESSING, true, reason, &message);

@@ -25,6 +25,9 @@ pub const SECRETS: &str = "secrets";
 pub const TLS: &str = "tls";
 /// The hash of the code that the resource names. Only a WebAssembly service has this file.
 pub const WANTED_CODE: &str = "wanted-code";
+/// The hash that the resource named when a restore brought other code, until that changes or the code is active. The
+/// file is empty while the service awaits its restore.
+pub const CODE_AT_RESTORE: &str = "code-at-restore";
 /// The destinations of the last resource whose code was active, like `status.proven.destinations` on Kubernetes.
 pub const PROVEN_DESTINATIONS: &str = "proven-destinations.json";
 pub const WEB_SETTINGS: &str = "web.json";

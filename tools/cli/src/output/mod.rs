@@ -6,6 +6,7 @@ pub mod completeness;
 pub mod progress;
 mod question;
 pub mod report;
+pub mod restored_code;
 pub mod table;
 pub mod tools;
 

@@ -7,7 +7,7 @@ use lockstep_types::Deployment;
 use super::fetch::Fetcher;
 use super::install::{Install, Task, migration_failed};
 use super::problem::{Cause, Problem};
-use super::{Progress, reporter};
+use super::{Progress, reporter, restored};
 use crate::cluster::admin::Admin;
 use crate::cluster::context::Context;
 use crate::conditions::CODE_ACTIVE;
@@ -77,6 +77,19 @@ impl Driver {
         if reporter.is_some_and(|(_, deployment)| wanted.is_active(deployment)) {
             *self = Driver { wanted: self.wanted.take(), ..Driver::default() };
             return Some(Progress::Active);
+        }
+        if let Some((_, deployment)) = reporter {
+            if restored::may_be_missing(observed, deployment) {
+                self.recheck = Some(SOON);
+                return Some(Progress::Unknown);
+            }
+            if restored::is_kept(service)
+                && let Some(restored) = restored::differing_code(service, observed, deployment)
+            {
+                self.task = None;
+                self.recheck = None;
+                return Some(Progress::HeldBack { restored });
+            }
         }
         if reporter.is_some()
             && let Some(obstacle) = sites::settings_obstacle(service, observed)

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use lockstep_api::resource::{Destination, ReplicatedService};
 use lockstep_types::CodeId;
+use lockstep_types::council::NOT_APPROVED;
 use lockstep_wasm::Module;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -14,17 +15,26 @@ use tokio::time::sleep;
 
 use super::console::print_event;
 use super::delivery::Delivery;
+use super::restored_code::RestoredCode;
 use crate::CliError;
 use crate::commands::machine::deploy::Deployer;
 use crate::files::input;
 use crate::files::module::{self, Target, short};
 use crate::files::resource::read_service;
+use crate::text::quoted;
 
 /// The interval at which the files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The modification time and size of each file.
 type Stamps = Vec<(PathBuf, Option<(SystemTime, u64)>)>;
+
+/// What has become of the code that the resource names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Active,
+    HeldBack,
+}
 
 /// The files from which a service gets its code.
 pub struct CodeSource {
@@ -47,6 +57,9 @@ pub struct CodeSource {
     attempted: Stamps,
     /// The file that tells `why` which code the resource names.
     record: Option<PathBuf>,
+    restored: Option<RestoredCode>,
+    /// The value of `spec.restore.keepCode`.
+    keeps_restored_code: bool,
 }
 
 impl CodeSource {
@@ -69,15 +82,22 @@ impl CodeSource {
             active: None,
             attempted: Vec::new(),
             record: None,
+            restored: None,
+            keeps_restored_code: keeps_restored_code(service),
         };
         source.attempted = source.stamps();
         source
     }
 
     /// Records in the service's `directory`, now and after each change, which code the resource names.
-    pub fn record_in(&mut self, directory: &Path) {
+    pub fn record_in(&mut self, directory: &Path, awaits_restore: bool) -> Result<(), CliError> {
         self.record = Some(directory.join(crate::local::directory::WANTED_CODE));
         self.record(self.initial);
+        let restored = self.restored.insert(RestoredCode::new(directory));
+        if awaits_restore {
+            restored.await_restore()?;
+        }
+        Ok(())
     }
 
     fn record(&self, target: Target) {
@@ -100,8 +120,21 @@ impl CodeSource {
 
     /// Activates the initial code. A failure is an error only if the service has no older code.
     pub async fn start(&mut self, deployer: &Deployer, delivery: &mut Delivery) -> Result<(), CliError> {
-        match self.deploy(deployer, self.initial).await {
-            Ok(()) => delivery.complete_transition(&self.initial_destinations).await?,
+        // The user may have named other code, or set `keepCode`, while the service waited for its restore.
+        let was_restored = self.restored.as_ref().map_or(Ok(false), RestoredCode::is_awaited)?;
+        let stamps = self.stamps();
+        let started = if was_restored && self.can_read_again() && stamps != self.attempted {
+            self.attempted = stamps;
+            self.upgrade(deployer, delivery).await
+        } else {
+            match self.deploy(deployer, self.initial).await {
+                Ok(Outcome::Active) => return delivery.complete_transition(&self.initial_destinations).await,
+                Ok(Outcome::HeldBack) => Ok(()),
+                Err(error) => Err(error),
+            }
+        };
+        match started {
+            Ok(()) => {}
             Err(error) if matches!(active_code(deployer).await, Ok(Some(_))) => {
                 print_event!("{error}; the old code keeps serving");
             }
@@ -112,8 +145,7 @@ impl CodeSource {
 
     /// Upgrades the service whenever the files change and name other code or destinations.
     pub async fn follow(&mut self, deployer: &Deployer, delivery: &mut Delivery) -> Infallible {
-        // Standard input and pipes can be read only once.
-        if input::is_standard_input(&self.resource) || !self.resource.is_file() {
+        if !self.can_read_again() {
             return std::future::pending().await;
         }
         let mut before = self.attempted.clone();
@@ -132,6 +164,11 @@ impl CodeSource {
         }
     }
 
+    /// Standard input and pipes can be read only once.
+    fn can_read_again(&self) -> bool {
+        !input::is_standard_input(&self.resource) && self.resource.is_file()
+    }
+
     async fn upgrade(&mut self, deployer: &Deployer, delivery: &mut Delivery) -> Result<(), CliError> {
         let service = read_service(&self.resource, self.name.as_deref())?.service;
         let target = Target::of(&service).map_err(CliError::Usage)?;
@@ -143,10 +180,13 @@ impl CodeSource {
         };
         let destinations = service.spec.destinations();
         self.record(target);
+        self.keeps_restored_code = keeps_restored_code(&service);
         if self.active != Some(target) {
             // The migration of the new code can send messages, so the destinations come first.
             prepare_delivery(deployer, delivery, target, destinations).await?;
-            self.deploy(deployer, target).await?;
+            if self.deploy(deployer, target).await? == Outcome::HeldBack {
+                return Ok(());
+            }
         }
         // The resource's code is active, so this failure must not be reported as one of the upgrade.
         if let Err(error) = delivery.complete_transition(destinations).await {
@@ -155,7 +195,50 @@ impl CodeSource {
         Ok(())
     }
 
-    async fn deploy(&mut self, deployer: &Deployer, target: Target) -> Result<(), CliError> {
+    /// Activates the code, unless `spec.restore.keepCode` holds it back.
+    async fn deploy(&mut self, deployer: &Deployer, target: Target) -> Result<Outcome, CliError> {
+        let wanted = target.id;
+        let restored = match &self.restored {
+            Some(record) => record.compare(wanted, active_code(deployer).await?)?,
+            None => None,
+        };
+        if let Some(restored) = restored {
+            if self.keeps_restored_code {
+                print_event!(
+                    "spec.restore.keepCode keeps the restored code {restored} and holds back code {wanted}; remove \
+                     the field, or name other code"
+                );
+                return Ok(Outcome::HeldBack);
+            }
+            print_event!(
+                "the restored data belongs to code {restored}, but the resource names code {wanted}, which migrates \
+                 it, even if it is older; spec.restore.keepCode would keep the restored code"
+            );
+        }
+        self.activate(deployer, target).await.map_err(|error| self.advise_proposal(error, target))?;
+        Ok(Outcome::Active)
+    }
+
+    /// Replaces a council's refusal of one request with the command that proposes the whole upgrade.
+    fn advise_proposal(&self, error: CliError, target: Target) -> CliError {
+        if !error.to_string().contains(NOT_APPROVED) {
+            return error;
+        }
+        let command = match module::find(&self.resource, target.id, &self.candidates()) {
+            Ok((path, _)) => format!("machine upload {}", quoted(path.display())),
+            Err(_) => format!("machine activate {}", target.id),
+        };
+        let Target { id, limits } = target;
+        CliError::Failed(format!(
+            "a council governs the service, and has not approved code {}; propose it with `lockstep council propose \
+             FILE -- {command} --steps {} --memory {}`",
+            short(id),
+            limits.steps,
+            limits.memory_bytes
+        ))
+    }
+
+    async fn activate(&mut self, deployer: &Deployer, target: Target) -> Result<(), CliError> {
         let notice = |message: String| print_event!("{message}");
         let prepared = self.prepared.take();
         // An activation that times out may still take effect.
@@ -198,7 +281,13 @@ impl CodeSource {
 fn settings(service: &ReplicatedService) -> Value {
     let mut spec = json!(service.spec);
     spec["stateMachine"] = Value::Null;
+    // Once the service has started, only `keepCode` matters in this field, and that is read with the code.
+    spec["restore"] = Value::Null;
     spec
+}
+
+fn keeps_restored_code(service: &ReplicatedService) -> bool {
+    service.spec.restore.as_ref().is_some_and(|restore| restore.keep_code)
 }
 
 /// Puts the destinations in force with which `target` can be activated.

@@ -16,6 +16,7 @@
 //! | [`etcd`] | suggests etcdctl commands |
 //! | [`quota`] | applies `spec.quota` and `spec.retention` |
 //! | [`restore`] | waits for a restore |
+//! | [`restored_code`] | remembers which code would migrate a restored state |
 //! | [`guest_log`] | prints that state machine's log |
 //! | [`faults`] | decides which replicas must be replaced |
 //! | [`process`] | spawns a replica |
@@ -40,6 +41,7 @@ mod monitor;
 mod process;
 mod quota;
 mod restore;
+mod restored_code;
 mod tls;
 mod twin;
 mod web;
@@ -152,7 +154,8 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
     let directory = ServiceDir::open(dir, &service).map_err(CliError::Failed)?;
     let saved = directory.genesis().map_err(CliError::Failed)?;
     if let Some(code) = &mut code {
-        code.record_in(directory.path());
+        let awaits_restore = saved.is_none() && args.await_restore;
+        code.record_in(directory.path(), awaits_restore)?;
     }
     // A restored state contains its code.
     let needs_module = saved.is_none() && !args.await_restore;
