@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
+use lockstep_types::checked_import::{CheckedStep, Manifest};
 use lockstep_types::{Change, CodeId, CodeLimits, Epoch, Height, ImportReply, ImportStep, ServiceId, Slot};
 use lockstep_wire::{Membership, Role, StatusReport};
 use tokio::time::{Instant, sleep};
@@ -250,6 +251,41 @@ impl ServiceAdmin {
         }
         let call = |replica: AdminClient| async move { replica.import(service, steps).await };
         self.replicas.call(self.long_call(), call).await
+    }
+
+    /// Like [`Self::import`], for the steps of a checked import.
+    ///
+    /// # Errors
+    /// The call is [refused](AdminErrorKind::Refused) in the crash model.
+    pub async fn import_checked(
+        &self,
+        steps: &[CheckedStep],
+    ) -> Result<(ServiceId, Vec<ImportReply>), ServiceAdminError> {
+        let Some(signed) = &self.signed else {
+            let reason = "only a Byzantine service takes a checked import".to_owned();
+            return Err(ServiceAdminError::Signed(SignedAdminError::Refused { reason }));
+        };
+        let send_all = || try_join_all(steps.iter().map(|step| signed.import_checked(step.clone())));
+        let replies = self.call_signed(send_all).await?;
+        Ok((signed.genesis().service, replies))
+    }
+
+    /// Returns whether a council governs the service.
+    ///
+    /// # Errors
+    /// See [`ServiceAdminError`].
+    pub async fn has_council(&self) -> Result<bool, ServiceAdminError> {
+        let Some(signed) = &self.signed else { return Ok(false) };
+        self.call_signed(|| signed.has_council()).await
+    }
+
+    /// Returns the manifest of the import that the service's council has approved and begun, if there is one.
+    ///
+    /// # Errors
+    /// See [`ServiceAdminError`].
+    pub async fn approved_import(&self) -> Result<Option<Manifest>, ServiceAdminError> {
+        let Some(signed) = &self.signed else { return Ok(None) };
+        self.call_signed(|| signed.approved_import()).await
     }
 
     /// Repeats a signed call while the service is unavailable.

@@ -346,7 +346,15 @@ impl SignedAdmin {
         request: Request,
         timeout: Duration,
     ) -> Result<(Result<(), Failure>, Box<Proof>), SignedAdminError> {
-        let submission = Submission::Admin { request, sequence: super::admin_sequence() };
+        self.submit(Submission::Admin { request, sequence: super::admin_sequence() }, timeout).await
+    }
+
+    /// Like [`Self::send`], for any submission.
+    pub(super) async fn submit(
+        &self,
+        submission: Submission,
+        timeout: Duration,
+    ) -> Result<(Result<(), Failure>, Box<Proof>), SignedAdminError> {
         let (ticket, mut reply) = self.client.submit(submission, Instant::now() + timeout, true).await?;
         match (&reply.outcome, reply.proof.take()) {
             (Outcome::Rejected { reason: Rejection::Failed { failure } }, Some(proof)) => {
@@ -377,6 +385,6 @@ impl SignedAdmin {
     }
 }
 
-fn refused(reason: String) -> SignedAdminError {
+pub(super) fn refused(reason: String) -> SignedAdminError {
     SignedAdminError::Refused { reason }
 }

@@ -4,13 +4,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
+use lockstep_proof::AdminPin;
 use lockstep_session::signed::Submission;
 use lockstep_session::{Outcome, Rejection};
 use lockstep_types::codec::Reader;
 use lockstep_types::control::{Control, Inquiry};
 use lockstep_types::council::{Approval, Council, CouncilStatus, NOT_APPROVED, Proposal};
-use lockstep_types::{Failure, FailureCode};
+use lockstep_types::{Failure, FailureCode, ImportReply};
 
+use super::admin::refused;
 use super::{SignedAdmin, SignedAdminError, admin_sequence};
 use crate::ClientError;
 use crate::client::outcome_of;
@@ -18,6 +20,11 @@ use crate::driver::Reply;
 
 /// The size of the largest request that a refusal quotes.
 const QUOTED_BYTES_MAX: usize = 400;
+
+/// The two causes for which a service that was founded for a restore refuses its council. It does not tell them apart.
+const NOT_SEATED: &str = "the service did not seat its council; sign with the key of a member, and run all replicas \
+                          on a release after 0.1.3, without --compatible-with or spec.upgrade.compatibleWith, because \
+                          a council's restore needs feature level 7";
 
 /// Collects the admin requests for a proposal. Clones share them. See [`Credentials::drafting`](super::Credentials).
 #[derive(Clone, Debug, Default)]
@@ -101,9 +108,12 @@ impl SignedAdmin {
         let result = self.send_encoded(request, Some(admin_sequence())).await;
         if matches!(result, Err(SignedAdminError::Failed(_))) {
             // An earlier attempt may have succeeded, and so ended the admin's right to make another.
-            let is_set = self.council(0).await.is_ok_and(|status| status.council == Some(council));
+            let is_set = self.council(0).await.is_ok_and(|status| status.council.as_ref() == Some(&council));
             if is_set {
                 return Ok(());
+            }
+            if AdminPin::of(self.genesis()).is_some_and(|pin| pin.awaits_restore_by(&council)) {
+                return Err(refused(NOT_SEATED.to_owned()));
             }
         }
         result.map(drop)
@@ -125,6 +135,12 @@ impl SignedAdmin {
     /// See [`SignedAdminError`]. The failure is `NotAuthorized` if the request is not the next one. That includes a
     /// request that is done, possibly by an earlier attempt of this call.
     pub async fn execute_approved(&self, request: Bytes) -> Result<Bytes, SignedAdminError> {
+        if let Ok(Control::Import(step)) = Control::decode(&request) {
+            return match self.import_checked(step).await? {
+                ImportReply::Refused(refusal) => Err(refused(refusal.to_string())),
+                reply => Ok(reply.encode()),
+            };
+        }
         self.send_encoded(request, Some(admin_sequence())).await
     }
 

@@ -2,6 +2,7 @@
 
 mod admin;
 mod chain;
+mod checked_import;
 mod compilation;
 mod council;
 mod credentials;

@@ -13,9 +13,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use lockstep_types::checked_import::{self, CheckedStep, Manifest};
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::import::PART_BYTES_MAX;
-use lockstep_types::{DecodeError, Deployment, Digest, ImportStep};
+use lockstep_types::{DecodeError, Deployment, Digest, Height, ImportStep, LogTime, ServiceId};
 
 use crate::executor::{Executor, REPLY_BYTES_MAX};
 use crate::key_value::{KeyValue, raise_version};
@@ -33,6 +34,8 @@ pub(crate) const RECORD_BYTES_MAX: usize = REPLY_BYTES_MAX + 512;
 /// The contents of a state, without its service id, height, sessions, members, quota and client keys.
 #[derive(Clone, Debug)]
 pub struct Export {
+    /// The service, height and time of the state. Only the manifest of a checked import names them.
+    provenance: (ServiceId, Height, LogTime),
     machine: Arc<str>,
     state_bytes: u64,
     registers: Bytes,
@@ -75,6 +78,7 @@ impl Export {
         let registers = registers.encode();
         let mut export = Export {
             source: first_digest(machine.as_bytes(), state_bytes, &registers),
+            provenance: (state.service(), state.applied(), state.context().log_time),
             parts: 0,
             version_offset,
             part_bytes: part_bytes.clamp(1, PART_BYTES_MAX),
@@ -138,6 +142,29 @@ impl Export {
         [self.begin()].into_iter().chain(self.parts()).chain([self.finish()])
     }
 
+    /// Reads the contents once more, and returns what a checked import of them needs.
+    pub fn chain(&self) -> PartChain {
+        let digests: Vec<Digest> = self.contents().map(|part| Digest::of(&part)).collect();
+        // Each link covers the one after it, so the last comes first.
+        let mut links = vec![checked_import::END; digests.len() + 1];
+        for (index, digest) in digests.into_iter().enumerate().rev() {
+            links[index] = checked_import::link(digest, links[index + 1]);
+        }
+
+        let (service, height, time) = self.provenance;
+        let manifest = Manifest {
+            service,
+            height,
+            time,
+            machine: self.machine.to_string(),
+            state_bytes: self.state_bytes,
+            registers: self.registers.clone(),
+            parts: self.parts,
+            first_link: links[0],
+        };
+        PartChain { manifest, links }
+    }
+
     /// Encodes the records as they are needed, and cuts them into parts.
     fn contents(&self) -> impl Iterator<Item = Bytes> {
         let store = self.store.range(Bound::Unbounded, Bound::Unbounded).map(|entry| (STORE, entry));
@@ -168,6 +195,37 @@ impl Export {
     }
 }
 
+/// The manifest and the links of an [`Export`], for a [checked import](checked_import).
+#[derive(Clone, Debug)]
+pub struct PartChain {
+    manifest: Manifest,
+    /// The link of each part, and then the end.
+    links: Vec<Digest>,
+}
+
+impl PartChain {
+    /// Returns what a council approves.
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Returns the checked form of a step.
+    ///
+    /// # Panics
+    /// If the step is a part that the export does not have.
+    pub fn checked(&self, step: &ImportStep) -> CheckedStep {
+        let source = self.manifest.digest();
+        match step {
+            ImportStep::Begin { .. } => CheckedStep::Begin(self.manifest.clone()),
+            ImportStep::Part { index, bytes, .. } => {
+                let next_link = self.links[*index as usize + 1];
+                CheckedStep::Part { source, index: *index, bytes: bytes.clone(), next_link }
+            }
+            ImportStep::Finish { .. } => CheckedStep::Finish { source },
+        }
+    }
+}
+
 /// Returns the digest with which the chain over the parts starts.
 pub(crate) fn first_digest(machine: &[u8], state_bytes: u64, registers: &[u8]) -> Digest {
     let mut out = Writer::default();
@@ -182,12 +240,16 @@ pub(crate) fn next_digest(previous: Digest, part: &[u8]) -> Digest {
 
 /// The scalar values that an import carries over.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ExportedRegisters {
+pub struct ExportedRegisters {
     /// The number of calls to the machine.
     pub executed: u64,
+    /// The service clock.
     pub clock: u64,
+    /// The number of the last event.
     pub last_event: u64,
+    /// The number of the last idempotency key.
     pub last_key: u64,
+    /// The code.
     pub deployment: Deployment,
     /// Whether the import ends by skipping numbers. It is encoded only if it is true.
     pub renumbers: bool,
@@ -204,6 +266,10 @@ impl ExportedRegisters {
         out.finish().into()
     }
 
+    /// Decodes the registers of an import's first step.
+    ///
+    /// # Errors
+    /// They are malformed, or a counter is too high to continue.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(Bytes::copy_from_slice(bytes));
         let registers = ExportedRegisters {

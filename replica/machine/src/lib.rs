@@ -77,7 +77,7 @@ pub use executor::{
     INTERVAL_BLOCKS_MAX, INTERVAL_PERCENT, QueryState, REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE, Scratch, SpillOptions,
     StateReader, Stats, Tables,
 };
-pub use export::Export;
+pub use export::{Export, ExportedRegisters, PartChain};
 pub use faults::KeyValueWithFaults;
 pub use index::{Found, INDEXES_MAX};
 pub use key_value::KeyValue;

@@ -8,6 +8,10 @@ use lockstep_types::{Digest, FaultModel, Genesis, ServiceId};
 use crate::PublicKey;
 use crate::signature::short_digest;
 
+/// The purposes for which a genesis names a council.
+const FOUNDING: &[u8] = b"lockstep founding council";
+const RESTORING: &[u8] = b"lockstep restoring council";
+
 /// Recognizes the admin key of a service.
 ///
 /// The id of a Byzantine service is the digest of its admin key and the rest of its genesis. Every signature covers
@@ -37,12 +41,25 @@ impl AdminPin {
     /// Like [`Self::seal`], for a service that `council` governs from the start. The digest of the council takes the
     /// place of the admin key, so no party ever holds its secret key.
     pub fn seal_jointly(genesis: Genesis, council: &Council) -> Genesis {
-        Self::seal(genesis, &stand_in(council))
+        Self::seal(genesis, &stand_in(FOUNDING, council))
+    }
+
+    /// Like [`Self::seal_jointly`], for a service that executes no call until its council has restored a state.
+    ///
+    /// A service that has executed a call can import nothing. Any member can seat the council and then make one, so
+    /// only the genesis is early enough to forbid that.
+    pub fn seal_for_restore(genesis: Genesis, council: &Council) -> Genesis {
+        Self::seal(genesis, &stand_in(RESTORING, council))
     }
 
     /// Returns true if the genesis names this council.
     pub fn names(&self, council: &Council) -> bool {
-        self.matches(&stand_in(council))
+        self.matches(&stand_in(FOUNDING, council)) || self.awaits_restore_by(council)
+    }
+
+    /// Returns true if the genesis names this council, and was [sealed for a restore](Self::seal_for_restore).
+    pub fn awaits_restore_by(&self, council: &Council) -> bool {
+        self.matches(&stand_in(RESTORING, council))
     }
 
     /// Returns true if a frame only gives the service the council that its genesis names, and a member has signed it.
@@ -62,9 +79,9 @@ impl AdminPin {
 }
 
 /// Returns the digest of a founding council, which takes the place of the admin key.
-fn stand_in(council: &Council) -> PublicKey {
+fn stand_in(purpose: &[u8], council: &Council) -> PublicKey {
     let encoded = Writer::encode(|out| council.write(out));
-    let digest = Digest::of_parts(&[b"lockstep founding council", &encoded]);
+    let digest = Digest::of_parts(&[purpose, &encoded]);
     PublicKey(*digest.as_bytes())
 }
 

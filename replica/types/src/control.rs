@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::attempt::Report;
+use crate::checked_import::CheckedStep;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{CONTROL, INQUIRY};
 use crate::council::{Approval, COUNCIL_MEMBERS_MAX, Council, Proposal};
@@ -30,6 +31,7 @@ const SET_RETENTION: u8 = 13;
 const SET_COUNCIL: u8 = 14;
 const PASS: u8 = 15;
 const COMPILED: u8 = 16;
+const IMPORT: u8 = 17;
 const INSPECT: u8 = 5;
 const HISTORY: u8 = 6;
 const GATEWAYS: u8 = 7;
@@ -43,6 +45,7 @@ pub fn required_level(request: &[u8]) -> FeatureLevel {
         [CONTROL, TRUST_GATEWAY, ..] | [INQUIRY, GATEWAYS, ..] => FeatureLevel::VISITORS,
         [CONTROL, SET_RETENTION, ..] => FeatureLevel::RETENTION,
         [CONTROL, SET_COUNCIL | PASS, ..] | [INQUIRY, COUNCIL, ..] => FeatureLevel::COUNCILS,
+        [CONTROL, IMPORT, ..] => FeatureLevel::CHECKED_IMPORTS,
         [INQUIRY, SEQUENCE, ..] => FeatureLevel::LIVE_QUERIES,
         [INQUIRY, INSPECT, INDEXES | SEARCH, ..] => FeatureLevel::INDEXES,
         [INQUIRY, INSPECT, SCHEDULES, ..] => FeatureLevel::SCHEDULES,
@@ -132,13 +135,17 @@ pub enum Control {
     SetCouncil(Council),
     /// Submits a proposal and its approvals.
     Pass(Proposal, Vec<Approval>),
+    /// Executes a step of a [checked import](crate::checked_import) into a Byzantine service.
+    Import(CheckedStep),
 }
 
 impl Control {
     /// Returns who may make this request.
     pub fn authority(&self) -> Authority {
         match self {
-            Control::Pass(..) => Authority::Client,
+            Control::Pass(..) | Control::Import(CheckedStep::Part { .. } | CheckedStep::Finish { .. }) => {
+                Authority::Client
+            }
             Control::Answer(_) | Control::Report(_) => Authority::Worker,
             _ => Authority::Admin,
         }
@@ -158,7 +165,11 @@ impl Control {
             | Control::Repair(..)
             | Control::Report(_)
             | Control::TrustGateway(..) => true,
-            Control::ForgetSender(_) | Control::SetRetention(_) | Control::SetCouncil(_) | Control::Pass(..) => false,
+            Control::ForgetSender(_)
+            | Control::SetRetention(_)
+            | Control::SetCouncil(_)
+            | Control::Pass(..)
+            | Control::Import(_) => false,
         }
     }
 
@@ -179,7 +190,8 @@ impl Control {
             | Control::TrustGateway(..)
             | Control::SetRetention(_)
             | Control::SetCouncil(_)
-            | Control::Pass(..) => false,
+            | Control::Pass(..)
+            | Control::Import(_) => false,
         }
     }
 
@@ -203,6 +215,7 @@ impl Control {
                 Control::SetRetention(periods) => periods.write(out.u8(SET_RETENTION)),
                 Control::SetCouncil(council) => council.write(out.u8(SET_COUNCIL)),
                 Control::Pass(proposal, approvals) => proposal.write(out.u8(PASS)).list(approvals, Approval::write),
+                Control::Import(step) => step.write(out.u8(IMPORT)),
             }
         })
     }
@@ -228,6 +241,7 @@ impl Control {
                 Proposal::read(reader)?,
                 reader.list(COUNCIL_MEMBERS_MAX, "the number of approvals", Approval::read)?,
             )),
+            IMPORT => CheckedStep::read(reader).map(Control::Import),
             tag => Err(DecodeError::UnknownTag { what: "control request", tag }),
         })
     }

@@ -33,7 +33,7 @@ impl FeatureLevel {
     /// table and the idempotency keys among clients, lifts the limit on the number of timers, and adds indexes,
     /// schedules, users and guests.
     pub const DEADLINES: FeatureLevel = FeatureLevel(6);
-    /// Adds snapshot format 7, and shares the room for unused sessions among clients.
+    /// Adds snapshot format 7 and checked imports, and shares the room for unused sessions among clients.
     pub const NEWCOMERS: FeatureLevel = FeatureLevel(7);
     /// The highest level that this release supports.
     pub const LATEST: FeatureLevel = FeatureLevel::NEWCOMERS;
@@ -96,6 +96,11 @@ impl FeatureLevel {
     /// States that outgrow the memory: a block's large writes have a memory limit, and the interval between a
     /// Byzantine service's snapshots grows with the state.
     pub const LARGE_STATES: FeatureLevel = FeatureLevel::DEADLINES;
+
+    // Capabilities of level 7.
+
+    /// [Checked imports](crate::checked_import), with which a council restores a state.
+    pub const CHECKED_IMPORTS: FeatureLevel = FeatureLevel::NEWCOMERS;
 
     /// Returns the highest level that this release shares with `release`, such as `0.1.3`. Returns `None` for any other
     /// text, and for a release before 0.1.3, with which a level alone does not keep a service compatible.

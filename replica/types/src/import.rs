@@ -16,7 +16,7 @@ pub const PART_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of steps in one admin call.
 pub const STEPS_PER_CALL_MAX: usize = 8;
 /// The maximum size of each byte string in [`ImportStep::Begin`].
-const HEADER_BYTES_MAX: usize = 8 << 10;
+pub(crate) const HEADER_BYTES_MAX: usize = 8 << 10;
 
 /// One command of an import. Repeating a step has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -191,6 +191,9 @@ pub enum ImportRefusal {
     /// The parts do not have the digest that the import declared.
     #[error("the imported state does not match its digest; delete the service, and restore into a new one")]
     DigestMismatch,
+    /// A part of a [checked import](crate::checked_import) is not the one that its manifest names.
+    #[error("a part does not belong to the state that the service is importing")]
+    ForeignPart,
 }
 
 impl ImportReply {
@@ -210,6 +213,7 @@ impl ImportReply {
             ImportReply::Refused(ImportRefusal::Gap { parts_done }) => out.u8(8).u64(*parts_done),
             ImportReply::Refused(ImportRefusal::Malformed) => out.u8(9),
             ImportReply::Refused(ImportRefusal::DigestMismatch) => out.u8(10),
+            ImportReply::Refused(ImportRefusal::ForeignPart) => out.u8(11),
         };
         out.finish().into()
     }
@@ -235,6 +239,7 @@ impl ImportReply {
                 8 => ImportRefusal::Gap { parts_done: reader.u64("parts done")? },
                 9 => ImportRefusal::Malformed,
                 10 => ImportRefusal::DigestMismatch,
+                11 => ImportRefusal::ForeignPart,
                 tag => return Err(DecodeError::UnknownTag { what: "import reply", tag }),
             }),
         };

@@ -21,6 +21,7 @@
 //! | [`route`] | The name of the route in a request |
 //! | [`quota`] | [`Quota`] and [`Capacity`], which bound the size of the state |
 //! | [`import`] | [`ImportStep`], which restores the state of another service through the log |
+//! | [`checked_import`] | An import that a council approves once, and whose parts any client may send |
 //! | [`snapshot`] | [`SnapshotRef`], which identifies a snapshot |
 //! | [`kv`] | The requests and replies of the built-in key-value state machine |
 //! | [`limits`] | The size limits that all replicas enforce |
@@ -34,6 +35,7 @@ pub mod attempt;
 pub mod block;
 pub mod caller;
 pub mod causes;
+pub mod checked_import;
 pub mod code;
 pub mod codec;
 pub mod command;

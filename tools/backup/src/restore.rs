@@ -2,6 +2,9 @@
 //!
 //! Every step is safe to repeat, and the service reports how far it is. A restore therefore continues after a failed
 //! call, and a second run continues where the first one stopped.
+//!
+//! Under a council, the import is a [checked](lockstep_types::checked_import) one. Its first step is a proposal, and a
+//! restore sends only the other steps.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -9,7 +12,8 @@ use std::time::{Duration, Instant};
 use lockstep_client::{
     AdminError, AdminErrorKind, ClientOptions, Code, Credentials, ServiceAdmin, ServiceAdminError, Usage,
 };
-use lockstep_machine::{Executor, Export, Stats};
+use lockstep_machine::{Executor, Export, PartChain, Stats};
+use lockstep_types::checked_import::{CheckedStep, Manifest};
 use lockstep_types::import::STEPS_PER_CALL_MAX;
 use lockstep_types::{CodeLimits, Digest, FeatureLevel, ImportRefusal, ImportReply, ImportStep, ServiceId};
 use thiserror::Error;
@@ -65,6 +69,24 @@ impl Target {
         connected.map_err(|error| RestoreError::Call(error.to_string()))
     }
 
+    /// Returns who decides on a restore into this service.
+    ///
+    /// # Errors
+    /// A Byzantine service does not answer in time.
+    pub async fn governance(&self) -> Result<Governance, RestoreError> {
+        let admin = self.connect()?;
+        let failed = |error| RestoreError::of_call(&error, self.options.timeout);
+        if !admin.has_council().await.map_err(failed)? {
+            return Ok(Governance::Admin);
+        }
+        Ok(Governance::Council { approved: admin.approved_import().await.map_err(failed)? })
+    }
+
+    /// Returns whether the admin requests go into a proposal, so that a restore changes nothing.
+    pub fn is_drafting(&self) -> bool {
+        self.credentials.as_ref().is_some_and(|credentials| credentials.draft().is_some())
+    }
+
     async fn usages(&self) -> Result<Vec<Usage>, RestoreError> {
         let reports = self.connect()?.status_reports().await;
         let reports = reports.map_err(|error| RestoreError::of_call(&error, self.options.timeout))?;
@@ -76,6 +98,18 @@ impl fmt::Debug for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Target").field("options", &self.options).finish_non_exhaustive()
     }
+}
+
+/// Who decides on a restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Governance {
+    /// The holder of the admin's token, certificate or key.
+    Admin,
+    /// A council.
+    Council {
+        /// The state whose import it has approved and begun.
+        approved: Option<Manifest>,
+    },
 }
 
 /// What happens to the revisions and event numbers of a state.
@@ -100,6 +134,8 @@ pub struct Restored {
     pub source: Digest,
     /// The number of parts in which they were imported.
     pub parts: u64,
+    /// Whether a council governs the new service.
+    pub has_council: bool,
 }
 
 /// The reason why a restore failed. It is safe to repeat it.
@@ -156,7 +192,26 @@ pub enum RestoreError {
         /// The capacity of that replica.
         capacity_bytes: u64,
     },
-    /// The certificate does not permit an import.
+    /// The service has a council, and is below feature level 7.
+    #[error(
+        "failed to restore: a council's restore needs feature level 7, but the service has level {0}; upgrade all \
+         replicas, and remove --compatible-with or spec.upgrade.compatibleWith"
+    )]
+    LevelTooLow(FeatureLevel),
+    /// The council has approved the import of another state.
+    #[error(
+        "failed to restore: the council has approved {}, but this is {}; restore that height, with the \
+         --keep-revisions or --raise-versions of the proposal",
+        describe(approved),
+        describe(own)
+    )]
+    OtherState {
+        /// The approved state.
+        approved: Box<Manifest>,
+        /// The state that was to be restored.
+        own: Box<Manifest>,
+    },
+    /// The certificate does not permit an import, or the council has not approved it.
     #[error("failed to restore: {0}")]
     NotPermitted(String),
     /// A call failed, and repeating it would not help.
@@ -188,6 +243,11 @@ impl RestoreError {
     }
 }
 
+fn describe(manifest: &Manifest) -> String {
+    let Manifest { service, height, .. } = manifest;
+    format!("the state of service {service} at height {height} with the digest {}", manifest.digest().to_hex())
+}
+
 /// Imports `state` into the new service at `target`, and returns once that service executes requests. `progress`
 /// receives the number of imported parts and their total number.
 ///
@@ -215,17 +275,16 @@ pub async fn restore(
 
     let timeout = target.options.timeout;
     let parts = export.part_count();
-    let mut importer = Importer { admin: target.connect()?, parts, service: target.options.service_id };
-    let mut done = match importer.commit(&[export.begin()], timeout).await {
-        Err(RestoreError::Refused(ImportRefusal::OtherMachine { machine })) => {
-            return Err(RestoreError::OtherMachine { service: machine, state: export.machine().to_owned() });
+    let mut importer = Importer { admin: target.connect()?, parts, service: target.options.service_id, chain: None };
+    let mut done = match target.governance().await? {
+        Governance::Admin => importer.begin(&export, skips, timeout).await?,
+        Governance::Council { approved } => {
+            let chain = export.chain();
+            check_approval(&importer.admin, target, chain.manifest(), approved).await?;
+            importer.chain = Some(chain);
+            // The reply to the first parts tells how many the service has already.
+            0
         }
-        Err(RestoreError::Refused(ImportRefusal::Malformed)) if skips => return Err(RestoreError::CannotSkip),
-        Err(RestoreError::Refused(refusal @ ImportRefusal::OtherImport)) if skips => {
-            let advice = "to continue, repeat the first command's options, or pass --keep-revisions to a restore that 0.1.1 began";
-            return Err(RestoreError::Call(format!("{refusal}; {advice}")));
-        }
-        begun => begun?,
     };
     progress(done, parts);
 
@@ -248,7 +307,54 @@ pub async fn restore(
         importer.commit(&[export.finish()], timeout).await?;
     }
     let service = importer.service.expect("a reply names the service");
-    Ok(Restored { service, source: export.source(), parts })
+    let source = match &importer.chain {
+        Some(chain) => chain.manifest().digest(),
+        None => export.source(),
+    };
+    Ok(Restored { service, source, parts, has_council: importer.chain.is_some() })
+}
+
+/// Succeeds only if the council has approved the state `own`, and the import may go on. A drafting target gets the
+/// request that the council must approve.
+async fn check_approval(
+    admin: &ServiceAdmin,
+    target: &Target,
+    own: &Manifest,
+    approved: Option<Manifest>,
+) -> Result<(), RestoreError> {
+    match approved {
+        Some(approved) if target.is_drafting() => {
+            let cause = format!("the council has approved {} already", describe(&approved));
+            return Err(RestoreError::Call(format!("{cause}; run the command without `council propose`")));
+        }
+        Some(approved) if approved == *own => return Ok(()),
+        Some(approved) => {
+            return Err(RestoreError::OtherState { approved: Box::new(approved), own: Box::new(own.clone()) });
+        }
+        None => {}
+    }
+
+    // The members should not be asked to approve what the service would refuse.
+    let signed = admin.signed().expect("only a Byzantine service has a council");
+    let machine = &signed.genesis().machine;
+    if *machine != own.machine {
+        return Err(RestoreError::OtherMachine { service: machine.clone(), state: own.machine.clone() });
+    }
+    let status = signed.machine_status().await.map_err(|error| RestoreError::Call(error.to_string()))?;
+    if status.feature_level < FeatureLevel::CHECKED_IMPORTS {
+        return Err(RestoreError::LevelTooLow(status.feature_level));
+    }
+
+    if target.is_drafting() {
+        // The call fails, because the request goes into the draft instead of to the service.
+        let _ = signed.import_checked(CheckedStep::Begin(own.clone())).await;
+    }
+    Err(RestoreError::NotPermitted(format!(
+        "a council governs the service, and has not approved {}; propose it with `lockstep council propose FILE -- \
+         COMMAND`, where COMMAND is this command without `lockstep`, and the options that locate the service go before \
+         `--`; repeat this command after `lockstep council submit FILE`",
+        describe(own)
+    )))
 }
 
 /// Refuses what the service itself does not check: keys and events that would fill a volume, and code that the replicas
@@ -307,15 +413,39 @@ struct Importer {
     parts: u64,
     /// The first reply sets it, so that all steps go to one service.
     service: Option<ServiceId>,
+    /// The links with which the steps are sent, if the import is a checked one.
+    chain: Option<PartChain>,
 }
 
 impl Importer {
+    /// Sends the first step as the admin, and returns the number of imported parts. `skips` says whether the export
+    /// skips numbers.
+    async fn begin(&mut self, export: &Export, skips: bool, timeout: Duration) -> Result<u64, RestoreError> {
+        match self.commit(&[export.begin()], timeout).await {
+            Err(RestoreError::Refused(ImportRefusal::OtherMachine { machine })) => {
+                Err(RestoreError::OtherMachine { service: machine, state: export.machine().to_owned() })
+            }
+            Err(RestoreError::Refused(ImportRefusal::Malformed)) if skips => Err(RestoreError::CannotSkip),
+            Err(RestoreError::Refused(refusal @ ImportRefusal::OtherImport)) if skips => {
+                let advice = "to continue, repeat the first command's options, or pass --keep-revisions to a restore that 0.1.1 began";
+                Err(RestoreError::Call(format!("{refusal}; {advice}")))
+            }
+            begun => begun,
+        }
+    }
+
     /// Sends steps until the first one is in effect, and returns the number of imported parts.
     async fn commit(&mut self, steps: &[ImportStep], timeout: Duration) -> Result<u64, RestoreError> {
         let started = Instant::now();
         loop {
             let admin = self.admin.clone().with_timeout(timeout.saturating_sub(started.elapsed()));
-            let imported = admin.import(self.service, steps).await;
+            let imported = match &self.chain {
+                Some(chain) => {
+                    let checked: Vec<CheckedStep> = steps.iter().map(|step| chain.checked(step)).collect();
+                    admin.import_checked(&checked).await
+                }
+                None => admin.import(self.service, steps).await,
+            };
             let (service, replies) = imported.map_err(|error| RestoreError::of_call(&error, timeout))?;
             self.service = Some(service);
             if let Some(done) = self.parts_done(replies)? {

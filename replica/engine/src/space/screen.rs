@@ -66,7 +66,10 @@ impl Classifier for FrameScreen {
             }
             Ok(Request::Command(Command::UploadCode { .. } | Command::Import(_))) => false,
             // An answer removes its message, and an activation needs the voters' reports.
-            Err(_) => Control::decode(request).is_ok() || Compiled::decode(request).is_some(),
+            Err(_) => match Control::decode(request) {
+                Ok(control) => !matches!(control, Control::Import(_)),
+                Err(_) => Compiled::decode(request).is_some(),
+            },
             Ok(Request::Command(Command::OpenSession { .. }) | Request::ReportCapacity(_)) => true,
             Ok(request) => request.needs_admin(),
         };
@@ -85,6 +88,7 @@ mod tests {
     use lockstep_machine::KeyValue;
     use lockstep_proof::SecretKey;
     use lockstep_types::ServiceId;
+    use lockstep_types::checked_import::CheckedStep;
 
     use super::*;
 
@@ -97,6 +101,9 @@ mod tests {
         let answers = Control::Answer(Vec::new()).encode();
         assert_eq!(class([&answers[..], &[0; SMALL_FRAME_BYTES]].concat().into()), FrameClass::Large);
         assert_eq!(class(answers), FrameClass::Freeing);
+        let bytes = vec![0; SMALL_FRAME_BYTES].into();
+        let part = CheckedStep::Part { source: Digest::ZERO, index: 0, bytes, next_link: Digest::ZERO };
+        assert_eq!(class(Control::Import(part).encode()), FrameClass::Large);
         assert_eq!(class(Compiled { revision: 1 }.encode()), FrameClass::Freeing);
     }
 }

@@ -78,6 +78,8 @@ impl Run<'_> {
                     detail: "only a Byzantine service has a council".into(),
                 });
             }
+            // In a Byzantine service, the filter makes this a work of its own.
+            Control::Import(_) => return Err(Failure::rejected("only a Byzantine service takes a checked import")),
             Control::SetCouncil(council) => {
                 self.system.set_council(council)?;
                 true

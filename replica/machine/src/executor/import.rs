@@ -7,14 +7,19 @@
 //! The first step evicts all sessions. From then until the end of the last step's block, calls, queries and uploads
 //! fail as `busy`, and the service clock stands still. The last step checks the digest of all steps and those of the
 //! code, and its block is a snapshot point. Delivery then stays paused until an admin resumes it.
+//!
+//! A [checked import](lockstep_types::checked_import) differs only in how it proves its parts. Once it has begun, it
+//! needs no further approval, so neither the expiry of its proposal nor a later proposal can leave a service half
+//! restored.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lockstep_types::checked_import::{CheckedStep, Manifest, link};
 use lockstep_types::codec::Reader;
 use lockstep_types::{
-    DecodeError, Deployment, Digest, FeatureLevel, ImportProgress, ImportRefusal, ImportReply, ImportState, ImportStep,
-    LogTime, Outcome,
+    DecodeError, Deployment, Digest, Failure, FeatureLevel, ImportProgress, ImportRefusal, ImportReply, ImportState,
+    ImportStep, LogTime, Outcome, ServiceId,
 };
 
 use super::Executor;
@@ -43,6 +48,19 @@ impl Executor {
         import_state(&self.system, self.counters.executed)
     }
 
+    /// Returns whether the genesis forbids calls, because its council has not begun the restore yet. A council that
+    /// replaces the founding one is not bound by that.
+    pub(super) fn awaits_restore(&self) -> bool {
+        let Some((admin, _)) = &self.origin.byzantine else { return false };
+        self.import_state() == ImportState::Possible
+            && self.system.council().is_some_and(|council| admin.awaits_restore_by(&council))
+    }
+
+    /// Returns the id of the service.
+    pub(crate) fn service(&self) -> ServiceId {
+        self.origin.service
+    }
+
     /// Returns what an export needs beside the store: the machine's name, the registers and the system store.
     pub(crate) fn exported(&self, renumbers: bool) -> (Arc<str>, ExportedRegisters, FrozenStore) {
         let Registers { clock, last_event, last_key, deployment, .. } = self.system.registers.clone();
@@ -64,8 +82,12 @@ impl Run<'_> {
             (ImportState::Possible, _) => Err(ImportRefusal::Gap { parts_done: 0 }),
             (ImportState::Begun(progress), _) if progress.source != step.source() => Err(ImportRefusal::OtherImport),
             (ImportState::Begun(progress), _) if progress.finished => Ok(()),
+            // These steps would go around the checks of the parts.
+            (ImportState::Begun(_), _) if self.system.expected_link().is_some() => Err(ImportRefusal::OtherImport),
             (ImportState::Begun(_), ImportStep::Begin { .. }) => Ok(()),
-            (ImportState::Begun(progress), ImportStep::Part { index, bytes, .. }) => self.part(progress, *index, bytes),
+            (ImportState::Begun(progress), ImportStep::Part { index, bytes, .. }) => {
+                self.part(progress, *index, bytes, None)
+            }
             (ImportState::Begun(progress), ImportStep::Finish { .. }) => match self.finish(progress) {
                 // Without a snapshot, every restart and every new member would repeat the import.
                 Ok(()) => return Outcome::SnapshotPoint { height: self.context.height },
@@ -73,12 +95,59 @@ impl Run<'_> {
             },
         };
 
-        let reply = match (result, self.system.import()) {
-            (Err(refusal), _) => ImportReply::Refused(refusal),
-            (Ok(()), Some(ImportProgress { finished: false, parts_done, .. })) => ImportReply::Accepted { parts_done },
-            (Ok(()), _) => ImportReply::Finished,
+        let reply = match result {
+            Ok(()) => self.progress_reply(),
+            Err(refusal) => ImportReply::Refused(refusal),
         };
         Outcome::Replied { reply: reply.encode() }
+    }
+
+    /// Executes one step of a checked import. Only its beginning has an approval, so the other steps may be hostile.
+    pub(super) fn checked_import(&mut self, step: &CheckedStep) -> Outcome {
+        let result = match (import_state(self.system, self.context.sequence), step) {
+            (ImportState::RuledOut, _) => Err(ImportRefusal::HasData),
+            (ImportState::Possible, CheckedStep::Begin(manifest)) => self.begin_checked(manifest),
+            (ImportState::Possible, _) => Err(ImportRefusal::Gap { parts_done: 0 }),
+            (ImportState::Begun(progress), _) if progress.source != step.source() => Err(ImportRefusal::OtherImport),
+            (ImportState::Begun(progress), _) if progress.finished => Ok(()),
+            // Only the admin may continue an import whose parts cannot be checked.
+            (ImportState::Begun(_), _) if self.system.expected_link().is_none() => Err(ImportRefusal::OtherImport),
+            (ImportState::Begun(_), CheckedStep::Begin(_)) => Ok(()),
+            (ImportState::Begun(progress), CheckedStep::Part { index, bytes, next_link, .. }) => {
+                self.part(progress, *index, bytes, Some(*next_link))
+            }
+            (ImportState::Begun(progress), CheckedStep::Finish { .. }) => match self.finish(progress) {
+                Ok(()) => {
+                    // Nothing has checked that this code has its hash, and it would stand in for an approved upload of
+                    // that hash.
+                    self.system.drop_staged();
+                    return Outcome::SnapshotPoint { height: self.context.height };
+                }
+                refused => refused,
+            },
+        };
+
+        match result {
+            Ok(()) => Outcome::Replied { reply: self.progress_reply().encode() },
+            // A reply would count as a success, and so use up the council's approval.
+            Err(refusal) => Outcome::Failed { failure: Failure::rejected(ImportReply::Refused(refusal).encode()) },
+        }
+    }
+
+    /// Returns the reply to a step that is in effect.
+    fn progress_reply(&self) -> ImportReply {
+        match self.system.import() {
+            Some(ImportProgress { finished: false, parts_done, .. }) => ImportReply::Accepted { parts_done },
+            _ => ImportReply::Finished,
+        }
+    }
+
+    fn begin_checked(&mut self, manifest: &Manifest) -> Result<(), ImportRefusal> {
+        let progress =
+            ImportProgress { source: manifest.digest(), parts_done: 0, parts: manifest.parts, finished: false };
+        self.begin(progress, manifest.machine.as_bytes(), manifest.state_bytes, &manifest.registers)?;
+        self.system.set_import_field(ImportField::Link, manifest.first_link.as_bytes());
+        Ok(())
     }
 
     /// Starts an import, if this service can hold the state that it announces.
@@ -114,7 +183,14 @@ impl Run<'_> {
     }
 
     /// Stores the records in the next part of the stream. A record may start in one part and end in a later one.
-    fn part(&mut self, progress: ImportProgress, index: u64, part: &[u8]) -> Result<(), ImportRefusal> {
+    /// The parts of a checked import come with `next_link`.
+    fn part(
+        &mut self,
+        progress: ImportProgress,
+        index: u64,
+        part: &[u8],
+        next_link: Option<Digest>,
+    ) -> Result<(), ImportRefusal> {
         if index < progress.parts_done {
             return Ok(());
         }
@@ -123,6 +199,11 @@ impl Run<'_> {
         }
         if index > progress.parts_done {
             return Err(ImportRefusal::Gap { parts_done: progress.parts_done });
+        }
+        if let Some(next_link) = next_link
+            && self.system.expected_link() != Some(link(Digest::of(part), next_link))
+        {
+            return Err(ImportRefusal::ForeignPart);
         }
         // The quota may have become known or lower since the beginning.
         self.check_space(self.declared_bytes())?;
@@ -146,7 +227,12 @@ impl Run<'_> {
             self.system.set_import_field(ImportField::LastKey, &[&[*kind], &key[..]].concat());
         }
         self.system.set_import_field(ImportField::Partial, &partial);
-        self.system.set_import_field(ImportField::Digest, next_digest(self.digest_so_far(), part).as_bytes());
+        match next_link {
+            Some(next_link) => self.system.set_import_field(ImportField::Link, next_link.as_bytes()),
+            None => {
+                self.system.set_import_field(ImportField::Digest, next_digest(self.digest_so_far(), part).as_bytes())
+            }
+        }
         self.system.set_import(ImportProgress { parts_done: index + 1, ..progress });
         Ok(())
     }
@@ -181,7 +267,8 @@ impl Run<'_> {
         if progress.parts_done < progress.parts {
             return Err(ImportRefusal::Gap { parts_done: progress.parts_done });
         }
-        if self.digest_so_far() != progress.source {
+        let are_parts_checked = self.system.expected_link().is_some();
+        if !are_parts_checked && self.digest_so_far() != progress.source {
             return Err(ImportRefusal::DigestMismatch);
         }
         let is_whole =

@@ -422,6 +422,7 @@ impl Executor {
         self.store.begin();
         let state_bytes = self.state_bytes();
         self.system.begin_block(state_bytes);
+        let is_importing = self.system.is_importing() || self.awaits_restore();
 
         // The transaction owns the store until the end of the block.
         let mut transaction = Transaction::open(std::mem::take(&mut self.store));
@@ -436,7 +437,7 @@ impl Executor {
             is_byzantine: self.origin.byzantine.is_some(),
             caller: Caller::ANONYMOUS,
             key_sources: callers.key_sources,
-            is_importing: self.system.is_importing(),
+            is_importing,
             context,
             transaction,
             system: &mut self.system,

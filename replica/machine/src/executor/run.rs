@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
+use lockstep_types::checked_import::CheckedStep;
 use lockstep_types::control::Control;
 use lockstep_types::source::Source;
 use lockstep_types::{
@@ -51,6 +52,7 @@ pub(super) enum Work<'a> {
     SetQuota(Option<NonZeroU64>),
     SetCapacity(Box<Capacity>),
     Import(Box<ImportStep<&'a [u8]>>),
+    CheckedImport(Box<CheckedStep>),
     Control(Box<Control>),
     /// A request that the leader has refused for lack of disk space.
     Refused,
@@ -115,8 +117,8 @@ pub(super) struct Run<'a> {
     pub service: ServiceId,
     pub runs_code: bool,
     pub is_byzantine: bool,
-    /// Whether an import was running at any point of this block. The block has no instance of the imported code, so
-    /// calls resume only in the next one.
+    /// Whether an import was running or awaited at any point of this block. The block has no instance of the imported
+    /// code, so calls resume only in the next one.
     pub is_importing: bool,
     /// The context of the previous call.
     pub context: Context,
@@ -179,6 +181,7 @@ impl Run<'_> {
             let indexed_work = (outcomes.len()..).zip(chunk);
             outcomes.extend(indexed_work.map(|(index, work)| match work {
                 Work::Import(step) => self.import(step),
+                Work::CheckedImport(step) => self.checked_import(step),
                 // The service clock stands still during an import.
                 Work::Tick { .. } if self.is_importing => done(Ok(())),
                 work if self.is_importing && work.uses_machine() => done(Err(FailureCode::Busy.into())),

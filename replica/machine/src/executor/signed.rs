@@ -325,7 +325,7 @@ impl Executor {
         let signer = &frame.signature.signer;
         let has_council = mandate != Mandate::Admin;
         // This takes no sequence number, or one member could use them up before the feature level has a council.
-        if !has_council && admin.is_seated_by(signer, &frame.requests) {
+        if !has_council && admin.is_seated_by(signer, &frame.requests) && !self.is_seated_too_early(admin, frame) {
             return Authority { client: Some(ADMIN), admin: Ok(()), is_step: false };
         }
 
@@ -349,6 +349,16 @@ impl Executor {
             Err(Failure { code: FailureCode::Superseded, detail: last.to_string().into() })
         };
         Authority { client: Some(ADMIN), admin, is_step: false }
+    }
+
+    /// Returns whether a frame seats the council of a genesis for a restore, below the level of checked imports. An
+    /// older release does not recognize such a genesis, and all replicas must compute the same outcome.
+    fn is_seated_too_early(&self, admin: AdminPin, frame: &FrameParts<&[u8]>) -> bool {
+        let seats_for_restore = |request: &&[u8]| match Control::decode(request) {
+            Ok(Control::SetCouncil(council)) => admin.awaits_restore_by(&council),
+            _ => false,
+        };
+        self.system.level() < FeatureLevel::CHECKED_IMPORTS && frame.requests.iter().any(seats_for_restore)
     }
 
     /// Checks that the signer may make a request, and then decides it or adds it to the batch. `seen` is the
@@ -451,6 +461,7 @@ fn filter_control<'a>(
         (Ok(control), Err(failure)) if control.authority() == control::Authority::Admin => {
             return Verdict::Decided(Outcome::Failed { failure: failure.clone() });
         }
+        (Ok(Control::Import(step)), _) => Work::CheckedImport(Box::new(step)),
         (Ok(control), _) => Work::Control(Box::new(control)),
         _ if Inquiry::decode(request).is_ok() => Work::Read(Box::new(Read::Inquiry(request)), seen.unwrap_or_default()),
         _ => return MALFORMED,

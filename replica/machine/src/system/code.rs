@@ -142,7 +142,7 @@ impl System {
             Some(FailedMigration { id, limits, failure: Failure { code: *code, detail } });
     }
 
-    pub(super) fn drop_staged(&mut self) {
+    pub fn drop_staged(&mut self) {
         if let Some(staged) = self.registers.deployment.staged.take() {
             self.drop_chunks(staged.upload.id);
         }

@@ -22,14 +22,22 @@ pub(crate) enum ImportField {
     Digest = b'd' as isize,
     /// The first byte and the key of the last complete record.
     LastKey = b'k' as isize,
+    /// The link of the next part. Only a checked import has it.
+    Link = b'l' as isize,
     /// The start of a record that the next part continues.
     Partial = b'p' as isize,
     /// The registers that take effect at the end.
     Registers = b'r' as isize,
 }
 
-const FIELDS: [ImportField; 5] =
-    [ImportField::StateBytes, ImportField::Digest, ImportField::LastKey, ImportField::Partial, ImportField::Registers];
+const FIELDS: [ImportField; 6] = [
+    ImportField::StateBytes,
+    ImportField::Digest,
+    ImportField::LastKey,
+    ImportField::Link,
+    ImportField::Partial,
+    ImportField::Registers,
+];
 
 // A partial record is an entry of a snapshot.
 const _: () = assert!(RECORD_BYTES_MAX + 16 <= CHUNK_BYTES_MAX);
@@ -90,6 +98,11 @@ impl System {
         self.store.get(&[IMPORT, field as u8]).map(|value| value.to_bytes()).unwrap_or_default()
     }
 
+    /// Returns the link that the next part must have, if a checked import is running.
+    pub fn expected_link(&self) -> Option<Digest> {
+        self.decoded(&[IMPORT, ImportField::Link as u8], |reader| reader.digest("link"))
+    }
+
     pub fn set_import_field(&mut self, field: ImportField, value: &[u8]) {
         self.store.put_unbounded(&[IMPORT, field as u8], value);
     }
@@ -123,6 +136,9 @@ impl System {
         }
         match field {
             [] => self.import = Some(decode(value).map_err(|_| "malformed progress of an import")?),
+            [field] if *field == ImportField::Link as u8 && self.level() < FeatureLevel::CHECKED_IMPORTS => {
+                return Err("unknown field of an import");
+            }
             [field] if FIELDS.iter().any(|known| *known as u8 == *field) => {}
             _ => return Err("malformed field of an import"),
         }

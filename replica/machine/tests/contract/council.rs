@@ -18,7 +18,7 @@ use crate::format_v4::{ADMIN, genesis, key};
 use crate::replays::block;
 use crate::script::{Scripted, activate, plain, upload};
 
-const MEMBERS: [u8; 4] = [21, 22, 23, 24];
+pub const MEMBERS: [u8; 4] = [21, 22, 23, 24];
 const CLIENT: u8 = 11;
 const START: u64 = 1_700_000_000_000;
 const EXPIRES: LogTime = LogTime::from_millis(START + 60_000);
@@ -28,7 +28,7 @@ pub struct Service {
     now: u64,
 }
 
-fn council(members: &[u8], threshold: u8) -> Council {
+pub fn council(members: &[u8], threshold: u8) -> Council {
     let members = members.iter().map(|seed| Member::new(format!("m{seed}"), key(*seed).public_key().0));
     Council::new(members.collect(), threshold).unwrap()
 }
@@ -37,7 +37,7 @@ fn add(seed: u8) -> Bytes {
     Request::AddClientKey(key(seed).public_key()).encode()
 }
 
-fn approvals(proposal: &Proposal, members: &[u8]) -> Vec<Approval> {
+pub fn approvals(proposal: &Proposal, members: &[u8]) -> Vec<Approval> {
     members.iter().map(|seed| approve(&key(*seed), proposal)).collect()
 }
 

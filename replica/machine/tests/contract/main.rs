@@ -6,6 +6,7 @@ mod callers;
 mod calls;
 mod code;
 mod council;
+mod council_restore;
 mod format_v2;
 mod format_v3;
 mod format_v4;

@@ -13,6 +13,7 @@ use crate::service::Service;
 use crate::{Result, ensure, wait};
 
 const GUIDE: &str = "docs/operations/organisations.md";
+const RESTORE_GUIDE: &str = "docs/operations/council-restore.md";
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const WITHIN: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_secs(1);
@@ -37,7 +38,8 @@ pub async fn run(scope: &Scope) -> Result {
             organisations.reader.follow(GUIDE, heading).await?;
         }
         organisations.betray().await?;
-        organisations.replace_volume().await
+        organisations.replace_volume().await?;
+        organisations.restore().await
     })
     .await
 }
@@ -134,6 +136,34 @@ impl Organisations {
         let members = self.all[1].resource().await?;
         ensure!(text(&members, "/status/members/3/pod") == "c/ledger-0", "{}", members["status"]["members"]);
         Ok(())
+    }
+
+    /// All sites lose their volumes, and the council restores the service without an admin key.
+    async fn restore(&mut self) -> Result {
+        let mut endpoints = Vec::new();
+        for site in &self.all {
+            endpoints.push(format!("{}:7400", site.pods().await?.remove(0).ip));
+        }
+        // The CLI's tests compare stores that were written independently. Here, copies stand in for them.
+        let options = format!("--endpoints {} --tls d-admin --credentials d-key", endpoints.join(","));
+        self.reader.run(&format!("lockstep backup create --store a-store {options}")).await?;
+        self.reader.run("for site in b c d; do cp -r a-store $site-store; done").await?;
+
+        for heading in ["## Start new replicas", "## Seat the council"] {
+            self.reader.follow(RESTORE_GUIDE, heading).await?;
+        }
+        let unapproved = "kubectl lockstep --context d backup restore --store d-store --credentials d-key";
+        self.fails(unapproved, "propose it with").await?;
+        for heading in ["## Agree on a state", "## Restore it"] {
+            self.reader.follow(RESTORE_GUIDE, heading).await?;
+        }
+
+        for site in 0..NAMES.len() {
+            self.until_condition(site, "Ready", "all 4 replicas are ready").await?;
+        }
+        let value = self.reader.run("kubectl lockstep --context c kv get owner").await?;
+        ensure!(value.trim() == "bob", "the restored service has {value}");
+        self.fails("kubectl lockstep --context d key add intruder", REFUSAL).await
     }
 
     async fn fails(&mut self, command: &str, cause: &str) -> Result {

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use lockstep_backup::recover::{Inspection, RecoverError, Survivor, VolumeReport, check_epochs, plan};
-use lockstep_backup::{Numbering, Target, restore};
+use lockstep_backup::{Numbering, Restored, Target, restore};
 use lockstep_client::{ClientOptions, Credentials};
 use lockstep_machine::Executor;
 use lockstep_types::Digest;
+use lockstep_types::council::Mandate;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
@@ -16,7 +17,7 @@ use crate::connect::options::{ServiceOptions, TokenOptions};
 use crate::files::trust;
 use crate::output::completeness::with_completeness;
 use crate::output::report::ReportOptions;
-use crate::output::{OutputOptions, confirm, progress};
+use crate::output::{OutputOptions, confirm, progress, restored_code};
 
 /// Arguments of `recover`.
 #[derive(Debug, Args)]
@@ -142,7 +143,8 @@ async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
         )));
     }
     eprintln!("{}\n", plan.explanation);
-    if !args.yes {
+    // A proposal changes nothing, and its members confirm it.
+    if !args.yes && !target.is_drafting() {
         let question = format!("Recover this state into the new service at {}?", args.service.endpoints().join(","));
         confirm(&question, "the recovery").await?;
     }
@@ -163,7 +165,14 @@ async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
     if let Some(notice) = pause_notice(&state) {
         text += notice;
     }
-    let value = json!({"service": service, "sourceService": source, "height": height, "time": time});
+    text += &omission_notice(&state);
+    let warning = council_warning(&state, &restored);
+    if let Some(warning) = warning {
+        text += &format!("\nwarning: {warning}");
+    }
+    let mut value =
+        json!({"service": service, "sourceService": source, "height": height, "time": time, "warning": warning});
+    restored_code::add(&state, &mut text, &mut value);
     let missing = (!plan.is_complete).then(|| format!("writes after height {height} ({time}) may be lost"));
     Ok((text, with_completeness(value, missing.as_deref())))
 }
@@ -180,6 +189,27 @@ pub fn pause_notice(state: &Executor) -> Option<&'static str> {
     let outbox = state.view().outbox_status();
     let sends = !outbox.declaration.destinations.is_empty() || !outbox.backlogs.is_empty();
     sends.then_some("\ndelivery is paused; review the messages with `outbox list`, then run `outbox resume`")
+}
+
+/// Returns further lines for the result of a restore, which say what a Byzantine service has left behind.
+pub fn omission_notice(state: &Executor) -> String {
+    if !state.is_byzantine() {
+        return String::new();
+    }
+    let mut notice = "\nthe client keys were not restored; authorize them again with `key add`".to_owned();
+    if state.mandate() != Mandate::Admin {
+        notice += "\nthe record of the old council's proposals was not restored";
+    }
+    notice + "\nkeep the old genesis.json and epochs.json, because old receipts verify only with them"
+}
+
+/// Warns if a restore has handed the state of a council to one admin.
+pub fn council_warning(state: &Executor, restored: &Restored) -> Option<&'static str> {
+    let has_lost_council = state.mandate() != Mandate::Admin && !restored.has_council;
+    has_lost_council.then_some(
+        "a council governed the old service, but one admin controls the new one; to keep a council, seat it with \
+         `council set` before the restore, or else now",
+    )
 }
 
 /// Returns the new service at the endpoints.

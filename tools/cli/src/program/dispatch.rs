@@ -104,9 +104,11 @@ fn proposed(words: &[OsString], service: ServiceOptions) -> Result<Command, CliE
     let line = std::iter::once("lockstep".into()).chain(words.iter().cloned());
     let mut command = Cli::try_parse_from(line).unwrap_or_else(|error| error.exit()).command;
     // Any other command would take effect at once.
-    let is_governed = match command {
+    let is_governed = match &command {
         Command::Call(_) | Command::Council(CouncilArgs { command: CouncilCommand::Set(_), .. }) => true,
-        Command::Snapshot(_) | Command::Backup(_) | Command::Recover(_) | Command::Replay(_) => false,
+        Command::Backup(args) => args.is_restore(),
+        Command::Recover(args) => !args.inspect,
+        Command::Snapshot(_) | Command::Replay(_) => false,
         _ => command.need() == Need::AdminKey,
     };
     match command.service_mut() {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockstep_backup::{BackupError, Choice, Loaded, Point, Rebuilt, format_time};
+use lockstep_backup::{BackupError, Catalog, Choice, Governance, Loaded, Point, Rebuilt, Selected, format_time};
 use lockstep_types::{Genesis, Height};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -33,7 +33,12 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
     let follows_successors = args.follow_successors && requested == Point::Newest;
     let search = Search::read(&store, args.stored_service, follows_successors).await?;
 
-    let (rows, genesis) = find_target(options).await?;
+    let (rows, genesis) = match &options.credentials {
+        // Only a council's service takes a client key for this command. Its receipts say all that the survey would, and
+        // need only one replica, which is all that an organisation's kubectl plugin reaches.
+        Some(credentials) if !credentials.is_admin() => (Vec::new(), credentials.genesis().clone()),
+        _ => find_target(options).await?,
+    };
     let new = genesis.service;
     let target = recover::target(&ServiceOptions { service_id: Some(new), ..options.clone() }, &args.connection.token)?;
 
@@ -42,16 +47,24 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
         check_target(&backup.genesis, &genesis)?;
     }
     let source = selected.service;
-    let warning =
-        if requested == Point::Newest { search::staleness_warning(&store, &selected, new).await } else { None };
+    let mut warnings = Vec::new();
+    if requested == Point::Newest {
+        warnings.extend(search::staleness_warning(&store, &selected, new).await);
+    }
 
     // An import can continue only with the state that it began with, although the store may have a newer one by now.
     let has_begun = rows.iter().filter_map(|row| row.restore.as_ref()).any(|restore| !restore.source.is_empty());
-    let is_repeated = requested == Point::Newest && has_begun;
-    let earlier_choice = if is_repeated { selected.choice(new).await? } else { None };
-    let point = match &earlier_choice {
-        Some(choice) => Point::Height(choice.height),
-        None => requested,
+    let (point, earlier_choice) = match target.governance().await? {
+        Governance::Council { approved: Some(approved) } if requested == Point::Newest => {
+            warnings.extend(later_state_warning(&selected, approved.height));
+            let choice = selected.choice(new).await?.filter(|choice| choice.height == approved.height);
+            (Point::Height(approved.height), choice)
+        }
+        Governance::Admin if requested == Point::Newest && has_begun => match selected.choice(new).await? {
+            Some(choice) => (Point::Height(choice.height), Some(choice)),
+            None => (requested, None),
+        },
+        _ => (requested, None),
     };
     let allow_incomplete = args.loss.allow_incomplete;
     if !allow_incomplete && let Some(Choice { height, missing: Some(cause) }) = earlier_choice.clone() {
@@ -73,7 +86,8 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
         eprintln!("lockstep: warning: {error}; pass --to-height {height} if you have to repeat this restore");
     }
     let report = |done, total| progress.report("importing parts", done, total);
-    lockstep_backup::restore(&state, &target, args.numbering.get(), report).await?;
+    let restored = lockstep_backup::restore(&state, &target, args.numbering.get(), report).await?;
+    warnings.extend(recover::council_warning(&state, &restored).map(str::to_owned));
     // The store may be read-only. Without the record, a later restore warns of the new service and does not follow it.
     let _ = directory.record_successor(source, new).await;
 
@@ -84,12 +98,14 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
     if let Some(notice) = recover::pause_notice(&state) {
         text += notice;
     }
+    text += &recover::omission_notice(&state);
     for error in &damaged {
         text += &format!("\nnot used: {}", one_line(error));
     }
-    if let Some(warning) = &warning {
+    for warning in &warnings {
         text += &format!("\nwarning: {warning}");
     }
+    let warning = if warnings.is_empty() { None } else { Some(warnings.join("; ")) };
     let mut value = json!({
         "service": new.to_string(),
         "sourceService": source.to_string(),
@@ -102,6 +118,12 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
     });
     restored_code::add(&state, &mut text, &mut value);
     args.loss.judge((text, value), missing.as_deref(), "pass --allow-incomplete to accept that")
+}
+
+/// Warns if the store leads to a later state than the council has approved.
+fn later_state_warning(selected: &Selected, approved: Height) -> Option<String> {
+    let newest = selected.catalogs().flat_map(Catalog::ranges).map(|range| range.last).max()?;
+    (newest > approved).then(|| format!("the store reaches height {newest}, but the council has approved {approved}"))
 }
 
 fn refuse(error: BackupError) -> CliError {

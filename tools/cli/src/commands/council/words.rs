@@ -4,6 +4,8 @@
 use bytes::Bytes;
 use jiff::Timestamp;
 use lockstep_client::proof::{PublicKey, Request, proposal_digest};
+use lockstep_machine::ExportedRegisters;
+use lockstep_types::checked_import::{CheckedStep, Manifest};
 use lockstep_types::control::Control;
 use lockstep_types::council::{Council, Resolution, Step};
 use lockstep_types::inspect::{Guard, Repair, Selection};
@@ -12,6 +14,7 @@ use lockstep_types::{Change, CodeUpload, Command, LogTime};
 use lockstep_wasm::Module;
 
 use super::file::ProposalFile;
+use super::{difference, possession, withdrawal};
 use crate::text::one_line;
 
 pub fn time(time: LogTime) -> String {
@@ -33,9 +36,13 @@ pub fn council(council: &Council) -> String {
     format!("a proposal needs {threshold} of these {count} members:{}{warning}", members.collect::<String>())
 }
 
-pub fn proposal(ProposalFile { proposal, changes, approvals, .. }: &ProposalFile) -> String {
-    let mut text = format!("proposal {} for service {}", proposal.number, proposal.service);
+pub fn proposal(file @ ProposalFile { proposal, changes, approvals, .. }: &ProposalFile) -> String {
+    let mut text = match proposal.number {
+        possession::SEATING => format!("the first council of service {}", proposal.service),
+        number => format!("proposal {number} for service {}", proposal.service),
+    };
     text += &numbered(changes.iter().cloned());
+    text += &difference::describe(file);
     text += &format!("\nexpires      {}", time(proposal.expires));
     text += &format!("\ndigest       {}", hex::encode(proposal_digest(proposal).as_bytes()));
     text.extend(approvals.iter().map(|approval| format!("\napproved by  {}", PublicKey(approval.key))));
@@ -110,6 +117,7 @@ fn request(encoded: &Bytes) -> Option<String> {
     let Ok(request) = Request::decode(encoded.clone()) else { return control(Control::decode(encoded).ok()?) };
     Some(match request {
         Request::AddClientKey(key) => format!("Authorize the client key {key}"),
+        Request::RevokeClientKey(withdrawal::KEY) => withdrawal::WORDS.to_owned(),
         Request::RevokeClientKey(key) => format!("Revoke the client key {key}"),
         Request::ChangeMembers { change, epoch } => {
             let change = match change {
@@ -166,8 +174,35 @@ fn control(control: Control) -> Option<String> {
             format!("Keep idempotency keys for {}, and events for {}", period(keys), period(events))
         }
         Control::Repair(_, change) => repair(change)?,
-        Control::Answer(_) | Control::Report(_) | Control::Pass(..) => return None,
+        Control::Import(CheckedStep::Begin(manifest)) => restore(&manifest)?,
+        Control::Answer(_) | Control::Report(_) | Control::Pass(..) | Control::Import(_) => return None,
     })
+}
+
+/// Describes a restore. The service enforces the digest, the size and the code. It cannot know where the state came
+/// from, so that is only a claim until a member has derived the same digest.
+fn restore(manifest: &Manifest) -> Option<String> {
+    let ExportedRegisters { deployment, renumbers, .. } = ExportedRegisters::decode(&manifest.registers).ok()?;
+    let mut lines = vec![
+        format!("Restore the state with the digest {}", manifest.digest().to_hex()),
+        format!("of the state machine {}, with {} bytes", quoted(&manifest.machine), manifest.state_bytes),
+    ];
+    if let Some(code) = deployment.active {
+        let limits = deployment.limits;
+        lines.push(format!("and run its code with the SHA-256 {}", code.id));
+        lines.push(format!("with {} steps and {} bytes of memory for each call", limits.steps, limits.memory_bytes));
+        let numbering = if renumbers { "jump ahead" } else { "continue without a jump" };
+        lines.push(format!("and let its event numbers {numbering}"));
+    }
+
+    let has_time = manifest.time != LogTime::default();
+    let when = if has_time { format!(" ({})", time(manifest.time)) } else { String::new() };
+    lines.push(format!(
+        "The proposer says that service {} had it at height {}{when}.",
+        manifest.service, manifest.height
+    ));
+    lines.push("To check that, propose the same height from your own store, and compare the digests.".to_owned());
+    Some(lines.join("\n"))
 }
 
 fn repair(repair: Repair) -> Option<String> {
@@ -217,7 +252,8 @@ fn quoted(bytes: impl AsRef<[u8]>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use lockstep_types::CodeId;
+    use lockstep_types::codec::Writer;
+    use lockstep_types::{CodeId, Deployment, Digest, Height, ServiceId};
 
     use super::*;
 
@@ -233,6 +269,36 @@ mod tests {
         for request in [Request::ClientKeys.encode(), Command::Snapshot.encode(), Bytes::from_static(&[250])] {
             assert_eq!(changes(&[request]).unwrap_err(), "request 1 is not an admin request");
         }
+    }
+
+    #[test]
+    fn restore_shows_its_code_and_marks_its_origin_as_a_claim() {
+        let code = CodeUpload { id: CodeId([7; 32]), digest: Digest::ZERO, size: 1 };
+        let deployment = Deployment { version: 1, active: Some(code), ..Deployment::default() };
+        let registers = Writer::encode(|out| deployment.write(out.u64(0).u64(0).u64(0).u64(0)));
+        let manifest = Manifest {
+            service: ServiceId::from_bytes([1; 16]),
+            height: Height::new(42),
+            time: LogTime::from_millis(1000),
+            machine: "wasm\n  2. Nothing".to_owned(),
+            state_bytes: 9,
+            registers,
+            parts: 1,
+            first_link: Digest::ZERO,
+        };
+        let describe = |step| changes(&[Control::Import(step).encode()]);
+
+        let described = describe(CheckedStep::Begin(manifest.clone())).unwrap().remove(0);
+        for expected in [
+            format!("Restore the state with the digest {}\n", manifest.digest().to_hex()),
+            r"of the state machine 'wasm\n  2. Nothing', with 9 bytes".to_owned(),
+            format!("its code with the SHA-256 {}\n", code.id),
+            format!("The proposer says that service {} had it at height 42 (1970-01-01T00:00:01Z).", manifest.service),
+        ] {
+            assert!(described.contains(&expected), "{described}");
+        }
+        assert!(describe(CheckedStep::Finish { source: manifest.digest() }).is_err());
+        assert!(describe(CheckedStep::Begin(Manifest { registers: "junk".into(), ..manifest })).is_err());
     }
 
     #[test]

@@ -1,0 +1,256 @@
+//! Four organisations lose a service that never had an admin key, and restore it.
+//!
+//! The replicas are plain processes. A script stands in for the kubectl plugin, and names only the site's own replica.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::process::{Command, Stdio};
+
+use lockstep_tidy::document::{Block, blocks, stand_in};
+use lockstep_tidy::{read, root};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::support::*;
+
+const GUIDE: &str = "docs/operations/council-restore.md";
+const SITES: [&str; 4] = ["a", "b", "c", "d"];
+const COUNCIL: &str = "--threshold 3 --member a=a-key --member b=b-key --member c=c-key --member d=d-key";
+
+/// Takes the place of `kubectl lockstep --context SITE`, which signs with the key of the site's operator by default.
+const KUBECTL: &str = r#"
+site=$3
+shift 3
+LOCKSTEP_ENDPOINTS=$(<"$site.address") LOCKSTEP_CREDENTIALS=$site-operator exec lockstep "$@"
+"#;
+
+struct Organisations {
+    replicas: Vec<Dev>,
+    dir: TempDir,
+    base: u16,
+}
+
+impl Organisations {
+    /// Returns the organisations of a running service, in which `owner` is `alice`.
+    fn founded() -> Self {
+        let dir = TempDir::new().unwrap();
+        let programs = dir.path().join("programs");
+        fs::create_dir(&programs).unwrap();
+        symlink(env!("CARGO_BIN_EXE_lockstep"), programs.join("lockstep")).unwrap();
+        stand_in(&programs, "kubectl", KUBECTL).unwrap();
+        fs::copy(root().join("examples/byzantine.yaml"), dir.path().join("ledger.yaml")).unwrap();
+
+        let mut organisations = Organisations { replicas: Vec::new(), dir, base: ports_for(4) };
+        for (site, address) in SITES.iter().zip(organisations.addresses(0)) {
+            organisations.ok(&format!("echo {address} >{site}.address; lockstep key create {site}-key --key-only"));
+            organisations.ok(&format!("lockstep key create {site}-operator --key-only >{site}.operator"));
+        }
+        organisations.start("old", "");
+        organisations.found();
+        organisations.seat();
+        organisations.ok("lockstep kv put owner alice");
+        organisations
+    }
+
+    /// Returns the address of each replica for clients (0), peers (1) or metrics (2).
+    fn addresses(&self, offset: u16) -> Vec<String> {
+        (0..4).map(|replica| format!("127.0.0.1:{}", self.base + 10 * replica + offset)).collect()
+    }
+
+    fn bash(&self, script: &str) -> Command {
+        let path = format!("{}/programs:{}", self.dir.path().display(), std::env::var("PATH").unwrap());
+        let mut command = Command::new("bash");
+        command.args(["-c", script]).current_dir(&self.dir).env_clear().env("PATH", path);
+        command.env("LOCKSTEP_ENDPOINTS", self.addresses(0).join(","));
+        command.env("LOCKSTEP_CREDENTIALS", "a-key");
+        command.env("LOCKSTEP_ADMIN_TOKEN", "0123456789abcdef0123456789abcdef");
+        command
+    }
+
+    /// Runs commands, and returns their output, with or without success.
+    fn run(&self, commands: &str) -> Result<String, String> {
+        let result = self.bash(&format!("set -euo pipefail\nexec 2>&1\n{commands}")).output().unwrap();
+        let output = String::from_utf8(result.stdout).unwrap();
+        if result.status.success() { Ok(output) } else { Err(output) }
+    }
+
+    fn ok(&self, commands: &str) -> String {
+        self.run(commands).unwrap_or_else(|output| panic!("{commands} failed:\n{output}"))
+    }
+
+    fn fails(&self, commands: &str, cause: &str) {
+        let output = self.run(commands).expect_err(commands);
+        assert!(output.contains(cause), "{commands} printed\n{output}");
+    }
+
+    fn json(&self, command: &str) -> Value {
+        serde_json::from_str(&self.ok(&format!("{command} --output json 2>/dev/null"))).unwrap()
+    }
+
+    fn follow(&self, heading: &str) {
+        let section: Vec<Block> = blocks(&read(&root().join(GUIDE)), heading);
+        assert!(!section.is_empty(), "{heading}");
+        for block in section {
+            let output = self.ok(&block.script());
+            assert_eq!(block.missing(&output), [""; 0], "{output}");
+        }
+    }
+
+    /// Kills the replicas, and starts empty ones in the directories `NAME-SITE`.
+    fn start(&mut self, name: &str, options: &str) {
+        self.replicas.clear();
+        let [clients, peers, metrics] = [0, 1, 2].map(|offset| self.addresses(offset));
+        for (index, site) in SITES.iter().enumerate() {
+            let command = format!(
+                "exec lockstep replica --data-dir {name}-{site} --fault-model byzantine --segment-bytes 8388608 \
+                 --client-listen {} --metrics-listen {} --peer-listen {peer} --advertise-peer {peer} --peers {} \
+                 {options}",
+                clients[index],
+                metrics[index],
+                peers.join(","),
+                peer = peers[index],
+            );
+            let replica = Dev::run(self.bash(&command).stderr(Stdio::null()));
+            self.replicas.push(replica);
+        }
+    }
+
+    /// Bootstraps the replicas with a genesis that names the council.
+    fn found(&self) {
+        self.ok("rm -f ./*/genesis.json ./*/epochs.json");
+        let voters = until("the replicas have started", || {
+            let status = self.run("env -u LOCKSTEP_CREDENTIALS lockstep status --output json 2>/dev/null");
+            let status: Value = serde_json::from_str(&status.unwrap_or_else(|output| output)).ok()?;
+            let mut ids = Vec::new();
+            collect_replica_ids(&status, &mut ids);
+            (ids.len() == SITES.len()).then(|| ids.join(","))
+        });
+        self.ok(&format!("lockstep council found ledger.yaml {COUNCIL} --voter {voters} >genesis.json"));
+        self.ok("for directory in ./*-key ./*-operator; do cp genesis.json $directory; done; lockstep bootstrap a-key");
+    }
+
+    fn seat(&self) {
+        self.ok(&format!("rm -f seat.json; lockstep council propose seat.json --timeout 60s -- council set {COUNCIL}"));
+        self.ok("for site in a b c d; do lockstep council approve seat.json --key $site-key --yes; done");
+        self.ok("lockstep council submit seat.json --timeout 60s");
+    }
+
+    /// Loses the service, and founds one that waits for a restore.
+    fn found_again(&mut self, name: &str, options: &str) {
+        self.ok("grep -q restore ledger.yaml || echo '  restore: {manual: true}' >>ledger.yaml");
+        self.start(name, &format!("--await-restore {options}"));
+        self.found();
+    }
+
+    /// Starts the archiver of a site's store.
+    fn archive(&self, site: &str) -> Dev {
+        self.ok(&format!("lockstep backup create --store {site}-store --timeout 60s"));
+        Dev::run(&mut self.bash(&format!("exec lockstep backup archive --store {site}-store --interval 100ms")))
+    }
+
+    /// Waits until a site's store reaches all blocks that the service has.
+    fn until_archived(&self, site: &str) {
+        let receipt = self.json("lockstep snapshot --timeout 60s");
+        let height = receipt["height"].as_u64().unwrap_or_else(|| panic!("{receipt}"));
+        until("the archive is complete", || {
+            let listed = self.ok(&format!("lockstep backup list --store {site}-store"));
+            let (_, range) = listed.rsplit_once("recoverable: heights ")?;
+            let last: u64 = range.split([' ', ',']).nth(2)?.parse().ok()?;
+            (last >= height).then_some(())
+        });
+    }
+}
+
+fn collect_replica_ids(value: &Value, ids: &mut Vec<String>) {
+    match value {
+        Value::Array(items) => items.iter().for_each(|item| collect_replica_ids(item, ids)),
+        Value::Object(fields) => match fields.get("replica").and_then(Value::as_str) {
+            Some(id) => ids.push(id.to_owned()),
+            None => fields.values().for_each(|field| collect_replica_ids(field, ids)),
+        },
+        _ => {}
+    }
+}
+
+#[test]
+#[ignore = "slow: tests/run byzantine-cli"]
+fn long_byzantine_council_restores_from_its_members_stores_as_the_guide_shows() {
+    let mut organisations = Organisations::founded();
+
+    // The stores of a and b start from different backups, and that of b ends later. The state takes several calls.
+    let archiver_of_a = organisations.archive("a");
+    organisations.ok("head -c 900000 /dev/urandom >large");
+    organisations.ok("for key in 1 2 3; do lockstep kv put $key --value-file large --timeout 60s; done");
+    let archiver_of_b = organisations.archive("b");
+    organisations.ok("lockstep kv put colour blue");
+    organisations.until_archived("a");
+    drop(archiver_of_a);
+    organisations.ok("lockstep kv put owner bob");
+    organisations.until_archived("b");
+    drop(archiver_of_b);
+    organisations.ok("cp -r a-store c-store; cp -r b-store d-store");
+
+    organisations.found_again("new", "");
+    organisations.seat();
+    organisations.fails("lockstep backup restore --store a-store", "propose it with `lockstep council propose FILE --");
+    organisations.fails("lockstep council propose never.json -- backup create --store a-store", "it needs no approval");
+    organisations.follow("## Agree on a state");
+
+    // No other state is imported, and the approved one even from a store that has newer ones.
+    organisations
+        .fails("lockstep backup restore --store a-store --raise-versions 9", "the council has approved the state");
+    organisations.fails("lockstep council propose again.json -- backup restore --store a-store", "already");
+    let restored =
+        organisations.json("kubectl lockstep --context b backup restore --store b-store --credentials b-key");
+    assert!(
+        restored["warning"].as_str().is_some_and(|warning| warning.contains("but the council has approved")),
+        "{restored}"
+    );
+
+    organisations.follow("## Restore it");
+    assert_eq!(organisations.ok("lockstep kv get colour").trim(), "blue");
+    organisations.ok("lockstep kv get 3 >restored; cmp --bytes 900000 large restored");
+    organisations.fails("lockstep quota set 1Mi", "a council governs the service");
+}
+
+#[test]
+#[ignore = "slow: tests/run byzantine-cli"]
+fn long_byzantine_council_recovers_from_a_lost_quorum() {
+    let mut organisations = Organisations::founded();
+    organisations.found_again("new", "");
+    organisations.seat();
+
+    let recover = "recover old-a old-b";
+    organisations.fails(&format!("lockstep {recover} --yes"), "propose it with");
+    organisations.ok(&format!("lockstep council propose restore.json -- {recover}"));
+    organisations.ok("for site in a b c; do lockstep council approve restore.json --key $site-key --yes; done");
+    organisations.ok("lockstep council submit restore.json");
+    let recovered = organisations.json(&format!("lockstep {recover} --yes --credentials d-key"));
+    assert_eq!(recovered["warning"], Value::Null);
+    assert_eq!(organisations.ok("lockstep kv get owner").trim(), "alice");
+}
+
+#[test]
+#[ignore = "slow: tests/run byzantine-cli"]
+fn long_byzantine_restore_names_a_held_level_and_a_lost_council() {
+    let mut organisations = Organisations::founded();
+    organisations.ok("lockstep backup create --store a-store");
+    let restore = "backup restore --store a-store";
+    let held = "--compatible-with 0.1.3";
+
+    organisations.start("held", held);
+    organisations.found();
+    organisations.seat();
+    organisations.fails(&format!("lockstep council propose restore.json -- {restore}"), "remove --compatible-with");
+    organisations.found_again("held-for-restore", held);
+    organisations.fails(&format!("lockstep council set {COUNCIL} --timeout 60s"), "without --compatible-with");
+
+    for (name, command) in [("restored", restore), ("recovered", "recover old-a old-b --yes")] {
+        organisations.start(name, "--await-restore");
+        let bootstrap = format!("env -u LOCKSTEP_CREDENTIALS lockstep bootstrap {name}-admin");
+        until("the replicas are bootstrapped", || organisations.run(&bootstrap).ok());
+        let restored = organisations.json(&format!("lockstep {command} --credentials {name}-admin"));
+        let warning = restored["warning"].as_str().unwrap_or_default();
+        assert!(warning.contains("one admin controls the new one"), "{restored}");
+    }
+}
