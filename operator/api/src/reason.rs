@@ -82,6 +82,9 @@ reasons! {
         TrialFailed = 153: "A pod with the new image and settings does not start, so the only replica keeps the old \
                 ones."
             => "Correct or revert the spec. The message names the [trial pod](operator.md#trial-pods).",
+        RollbackBarrierPassed = 183: "The service has a higher [feature level](compatibility.md#rollback-barriers) \
+                than the release in `spec.upgrade.compatibleWith`."
+            => "Do not roll back to that release. Remove the field, or restore a backup from before the upgrade.",
         PodsRejected = 11: "The API server rejects a pod or a claim, for example because of a ResourceQuota or a \
                 policy."
             => "Change the resource or the policy. The operator retries within a minute.",
@@ -209,6 +212,8 @@ reasons! {
             => "Do not rely on this backup. Check the store, or raise the memory limit if the message says so.",
         PruneFailed: "The newest backup is verified, but older ones could not be removed."
             => "Let the credentials delete objects. The next scheduled backup prunes again.",
+        StoreHasBackups = 181: "A new resource has no `spec.restore`, and its store has backups that may be its own."
+            => "[Restore them](../operations/gitops.md#keep-one-manifest), or back up to another prefix or path.",
         StoreDamaged = 158: "The store cannot be read, or no longer has the newest verified backup."
             => "Repair the store or its credentials. With a schedule, the operator then replaces a lost backup.",
         ArchiverDown = 58: "The pod that archives blocks does not start, or keeps exiting."
@@ -238,7 +243,10 @@ reasons! {
     "Code" {
         NoCode: "The service has never activated code, so it refuses requests."
             => "See the condition `CodeActive`.",
-        WaitingForUpload: "The service does not have the code, and the spec names no source."
+        RestoredCodeDiffers = 182: "A restore has brought other code than the spec names. That of the spec \
+                migrates the restored data, unless `spec.restore.keepCode` holds it back."
+            => "Name the [code that should run](../operations/backups.md#restore-the-code), or remove `keepCode`.",
+        WaitingForUpload = 70: "The service does not have the code, and the spec names no source."
             => "Run `kubectl lockstep machine upload`.",
         ConfigMapMissing: "A ConfigMap that the spec names does not exist."
             => "Create the source, or correct its name.",
@@ -313,7 +321,8 @@ reasons! {
         SitesConnected: "All sites respond to the operator, and their replicas are connected.",
         WaitingForSites: "A step needs another site. The message names the site and the step.",
         SiteLeft: "The site has handed over its votes and deleted its volume claims. Its resource can be deleted.",
-        DeliveredElsewhere: "Another site runs the delivery worker, and this one has what it needs to take over.",
+        DeliveredElsewhere: "Another site runs the delivery worker, and only that site knows whether it works. This \
+                one has what it needs to take over.",
     }
     "Normal states" {
         AllReplicasReady = 90: "All voters are ready and their pods are up to date.",

@@ -149,7 +149,7 @@ fn part_of(service: &Service, decision: &Decision, bootstrapped: bool) -> Option
                 Wait::NewPods(..) => OperationKind::ScaleUp,
                 Wait::SurplusPods(_) | Wait::SurplusClaims(_) => OperationKind::ScaleDown,
                 Wait::Growing(_) => OperationKind::GrowVolumes,
-                Wait::FormerObject { .. } | Wait::Kubernetes | Wait::Starting(_) | Wait::NotReady(_) => {
+                Wait::FormerObject { .. } | Wait::Kubernetes | Wait::Starting(_) | Wait::Store | Wait::NotReady(_) => {
                     OperationKind::Recover
                 }
             };

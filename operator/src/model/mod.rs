@@ -1,6 +1,7 @@
 //! The plain data of a reconcile: the validated spec, the observation, and the objects of a service.
 
 pub mod admin_key;
+pub mod canary;
 pub mod code;
 pub mod command_pod;
 pub mod consent;
@@ -14,6 +15,7 @@ pub mod problem;
 pub mod proven;
 pub mod restore;
 pub mod site;
+pub mod stored;
 pub mod stranded;
 pub mod tls_settings;
 pub mod validate;

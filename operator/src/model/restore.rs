@@ -2,7 +2,7 @@
 //!
 //! A manifest in Git is applied again after every prune and every disaster, so the field must be able to stay.
 
-use lockstep_api::resource::{Restore, RestorePhase};
+use lockstep_api::resource::{Restore, RestorePhase, Store};
 use serde_json::json;
 
 use crate::model::drift;
@@ -10,13 +10,33 @@ use crate::model::validate::Service;
 
 /// Returns a hash of the field, or of its absence.
 pub fn hash(service: &Service) -> String {
-    drift::hash(&json!(service.restore))
+    let mut restore = service.restore.clone();
+    // `keepCode` selects no state, so a change of it does not ask for another restore.
+    if let Some(restore) = &mut restore {
+        restore.keep_code = false;
+    }
+    drift::hash(&json!(restore))
 }
 
-/// Returns true if the field asks for the newest state in the store to which the service backs up.
+/// Returns true if the field asks for the newest state in the store to which the service backs up. A site backs up to a
+/// directory below that store, and keeps doing so once it is the only one.
 pub fn is_from_own_store(service: &Service) -> bool {
     let Some(source) = service.restore.as_ref().and_then(Restore::newest_of) else { return false };
-    service.backup.as_ref().is_some_and(|settings| source.is_same_place(&settings.store))
+    let backup_store = service.backup.as_ref().map(|settings| settings.store.clone());
+    std::iter::successors(backup_store, parent).any(|store| source.is_same_place(&store))
+}
+
+/// Returns the store that has this one as a directory, or `None` at the root of a bucket or a volume.
+fn parent(store: &Store) -> Option<Store> {
+    let mut parent = store.clone();
+    let path = match (&mut parent.s3, &mut parent.volume) {
+        (Some(s3), _) => &mut s3.prefix,
+        (None, Some(volume)) => &mut volume.path,
+        (None, None) => return None,
+    };
+    let own_path = path.take()?;
+    *path = own_path.trim_end_matches('/').rsplit_once('/').map(|(above, _)| above.to_owned());
+    Some(parent)
 }
 
 /// Returns true if the field only prepares for the loss of the volumes, so that a running service satisfies it.

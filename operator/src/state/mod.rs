@@ -14,6 +14,7 @@ use crate::features::Features;
 use crate::model::history::History;
 use crate::model::object::{HASH, ObjectKey, annotation};
 use crate::model::observed::Observed;
+use crate::model::stored::Stored;
 use crate::model::validate::Validator;
 use crate::state::failure_detector::FailureDetector;
 use crate::state::link_monitor::LinkMonitor;
@@ -78,6 +79,7 @@ impl ServiceState {
             client_service_failed: self.client_service_failed,
             rollout_limit_reached,
             last_error: self.last_error.clone(),
+            stored: Stored::Searching,
         }
     }
 

@@ -18,6 +18,8 @@
 //! | `web` | their web port, its users, and the file of its settings |
 //! | `etcd` | services with etcd's API |
 //! | `byzantine` | keys, receipts, the chain and evidence of a Byzantine service |
+//! | `council_restore` | restores and recoveries that a council approves |
+//! | `governance` | new councils, withdrawals, and advice under a council |
 //! | `format_v4` | the frozen files of a Byzantine service |
 //! | `tls` | services with certificates, and the command that issues them |
 //! | `backup` | backups, the archive and restores |
@@ -33,6 +35,7 @@ mod backup;
 mod bucket;
 mod byzantine;
 mod completeness;
+mod council_restore;
 mod damage;
 mod delivery;
 mod documents;
@@ -40,6 +43,7 @@ mod etcd;
 mod etcd_files;
 mod examples;
 mod format_v4;
+mod governance;
 mod hosts;
 mod import;
 mod inspection;
@@ -52,6 +56,7 @@ mod quota;
 mod recovery;
 mod replay;
 mod serving;
+mod site_backups;
 mod support;
 mod tls;
 mod validation;

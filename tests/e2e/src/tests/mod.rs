@@ -9,6 +9,7 @@ mod blocked;
 mod budget;
 mod byzantine;
 mod byzantine_liar;
+mod canary;
 mod catch_up;
 mod cert_manager;
 mod deleted_claim;
@@ -36,6 +37,7 @@ mod rollout;
 mod scale;
 mod sites;
 mod sites_recover;
+mod sites_restore;
 mod snapshot;
 mod sources;
 mod standby;
@@ -288,8 +290,15 @@ pub const TESTS: &[Test] = &[
         run: |scope, _| Box::pin(sites::run(scope, sites::Scenario::Recover)),
     },
     Test {
+        name: "sites-restore",
+        description: "three sites lose all but their backups, twice, and their manifests restore the newest state",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(sites::run(scope, sites::Scenario::Restore)),
+    },
+    Test {
         name: "organisations",
-        description: "four sites found a Byzantine service; one changes nothing with all its keys, and one is replaced",
+        description: "four sites found a Byzantine service; one changes nothing, one is replaced, and all restore it",
         suite: Suite::Long,
         concurrent: true,
         run: |scope, _| Box::pin(organisations::run(scope)),
@@ -490,6 +499,13 @@ pub const TESTS: &[Test] = &[
         concurrent: false,
         run: |scope, _| Box::pin(upgrade::run(scope)),
     },
+    Test {
+        name: "canary",
+        description: "a Byzantine service of release 0.1.3 tries this one on one pod, then on all, and rolls back",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(canary::run(scope)),
+    },
     // This test is last because it restricts the operator to one namespace.
     Test {
         name: "namespaced",
@@ -507,7 +523,18 @@ pub async fn install(cluster: &Cluster, namespace: Option<&str>) -> Result {
 
 /// Like [`install`], with the given number of operator replicas.
 pub async fn install_many(cluster: &Cluster, namespace: Option<&str>, operators: usize) -> Result {
-    let chart = |name: &str| cluster.charts.join(name).display().to_string();
+    install_definitions(cluster).await?;
+    install_operator(cluster, namespace, operators).await
+}
+
+/// Installs or upgrades the CRDs.
+async fn install_definitions(cluster: &Cluster) -> Result {
+    let chart = cluster.charts.join("lockstep-crds").display().to_string();
+    cluster.helm(&["upgrade", "--install", "lockstep-crds", &chart, "--wait"]).await.map(drop)
+}
+
+/// Installs or upgrades the operator, without its CRDs.
+async fn install_operator(cluster: &Cluster, namespace: Option<&str>, operators: usize) -> Result {
     let (repository, tag) = cluster.image.rsplit_once(':').expect("the image has a tag");
     let mut values = vec![
         format!("image.repository={repository}"),
@@ -518,9 +545,7 @@ pub async fn install_many(cluster: &Cluster, namespace: Option<&str>, operators:
     // This value needs `--set`, because `--set-string` would make it a string.
     let count = format!("replicaCount={operators}");
     values.extend(namespace.map(|namespace| format!("watchNamespace={namespace}")));
-    let definition = chart("lockstep-crds");
-    cluster.helm(&["upgrade", "--install", "lockstep-crds", &definition, "--wait"]).await?;
-    let chart = chart("lockstep");
+    let chart = cluster.charts.join("lockstep").display().to_string();
     let mut arguments = vec!["upgrade", "--install", "lockstep", &chart, "--namespace", OPERATOR_NAMESPACE];
     arguments.extend(["--create-namespace", "--wait", "--timeout", "60s", "--set", &count]);
     arguments.extend(values.iter().flat_map(|value| ["--set-string", value]));

@@ -42,7 +42,16 @@ pub(super) fn found(FoundArgs { file, voters, composition }: &FoundArgs) -> Resu
         unsealed_genesis(FaultModel::Byzantine, voters.clone(), &spec.state_machine.builtin, snapshot_bytes);
     genesis.voters.sort();
     genesis.validate().map_err(|error| CliError::Usage(format!("--voter: {error}")))?;
-    let genesis = AdminPin::seal_jointly(genesis, &council);
+    let genesis = if spec.restore.is_some() {
+        eprintln!("the resource has spec.restore, so the service takes no call until its council has restored a state");
+        AdminPin::seal_for_restore(genesis, &council)
+    } else {
+        AdminPin::seal_jointly(genesis, &council)
+    };
     eprintln!("this is the genesis of service {}, in which {}", genesis.service, words::council(&council));
+    eprintln!(
+        "no member has proved that it holds its key; once the service runs, seat the council with `lockstep council \
+         propose FILE -- council set`, which collects the proofs"
+    );
     print_raw(genesis_to_json(&genesis).as_bytes())
 }

@@ -63,6 +63,10 @@ fn offender(offence: &Offence, rows: &[Row], context: &Context, redundancy: &Red
         return finding(&warning);
     }
     let save = format!("save the evidence with `{}`", context.command("evidence export FILE"));
+    // The pods of other sites are named SITE/POD, and no command in this cluster reaches them.
+    if context.pods.get(&replica).is_some_and(|pod| pod.contains('/')) {
+        return finding(&format!("{save}, and give it to the council, which can replace the replica"));
+    }
     match replacement(offence, row, rows, context) {
         Some(command) if context.has_operator || context.local_service.replicas.contains_key(&replica) => {
             finding(&format!("{save}, then replace the replica")).with_command(command)
@@ -100,6 +104,7 @@ fn replacement(offence: &Offence, row: Option<&Row>, rows: &[Row], context: &Con
         token: context.local_service.token.as_deref(),
         data: local.map(|local| local.data.as_path()),
         old: Some(offence.slot),
+        proposal: context.proposal,
     };
     Some(replacement.commands(FaultModel::Byzantine).join("\n"))
 }
@@ -142,6 +147,14 @@ mod tests {
         let pods = [(evidence_of(4).offender(), "kv-3".to_owned())].into();
         let in_cluster = command(&Context { pods, ..context(true) });
         assert_eq!(in_cluster, "kubectl delete pvc/data-kv-3 pod/kv-3 -n apps --wait=false");
+    }
+
+    #[test]
+    fn offender_at_another_site_is_left_to_the_council() {
+        let pods = [(evidence_of(4).offender(), "d/kv-0".to_owned())].into();
+        let diagnosis = of_replicas(&accused(), &Context { pods, ..context(true) });
+        let finding = first(&diagnosis, Severity::Wrong, Reason::Equivocated);
+        assert!(finding.command.is_none() && finding.next.contains("council"), "{finding:?}");
     }
 
     #[test]

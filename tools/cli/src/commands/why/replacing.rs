@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use lockstep_client::{Membership, ReplicaStatus};
-use lockstep_types::{ReplicaId, Slot};
+use lockstep_types::{FaultModel, ReplicaId, Slot};
 
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
@@ -59,8 +59,21 @@ pub fn commands(
 ) -> String {
     let other_voters = other_voters(rows, membership, address);
     let token = context.local_service.token.as_deref();
-    let replacement = Replacement { address, others: &other_voters, token, data, old };
+    let replacement = Replacement { address, others: &other_voters, token, data, old, proposal: context.proposal };
     replacement.commands(membership.configuration.fault_model()).join("\n")
+}
+
+/// Says how the empty replica at `address` takes the place of the member `old`.
+pub fn steps(context: &Context, address: &str, old: Slot) -> String {
+    // Under a council, a promotion before the removal would give the replica's owner two votes.
+    if context.proposal.is_some() {
+        let replace = context.change(&format!("members replace {old} --with {address}"));
+        return format!("and replace the member with `lockstep {replace}`");
+    }
+    format!(
+        "add it with `lockstep members add {address} --voter`, then remove the old member with `lockstep members \
+         remove {old}`"
+    )
 }
 
 /// Returns the addresses of the reachable voters, except `address`.
@@ -159,10 +172,7 @@ impl<'a> Replacements<'a> {
                 let message = format!("{role} {slot} at site {site} is running, but this site is not connected to it");
                 return problem(message, &link_advice(self.rows, replica));
             }
-            let next = format!(
-                "check site {site} and the network to it; its own operator repairs it; if the site will not return, see \
-                 docs/operations/sites.md#replace-a-lost-site"
-            );
+            let next = self.site_advice(&site);
             return problem(format!("{role} {slot} at site {site} is unreachable{why}"), &next);
         }
         if self.context.has_operator {
@@ -187,11 +197,9 @@ impl<'a> Replacements<'a> {
                 let address = row.map(|row| row.address.as_str()).filter(|address| *address != "-");
                 let address = address.or(local.map(|local| local.address.as_str()));
                 // Attach no command: the replica may return, so removing a voter must not be the first thing to try.
+                let steps = steps(self.context, address.unwrap_or("ADDRESS"), slot);
                 let next = format!(
-                    "restart it with its data; only if the data is lost, start it with an empty directory, add it with \
-                     `lockstep members add {} --voter`, then remove the old member with `lockstep members remove \
-                     {slot}`",
-                    address.unwrap_or("ADDRESS")
+                    "restart it with its data; only if the data is lost, start it with an empty directory, {steps}"
                 );
                 problem(message, &next)
             }
@@ -212,10 +220,33 @@ impl<'a> Replacements<'a> {
             Stage::Promoted => {
                 let message = format!("{message}; a new voter has replaced it");
                 let other_voters = other_voters(self.rows, self.membership, "");
-                let command = removal(slot, &other_voters, self.context.local_service.token.as_deref());
+                let token = self.context.local_service.token.as_deref();
+                let command = removal(slot, &other_voters, token, self.context.proposal);
                 problem(message, &format!("remove {slot} to complete the replacement")).with_command(command)
             }
         }
+    }
+
+    /// Returns the next step for an unreachable member at another site.
+    fn site_advice(&self, site: &str) -> String {
+        let check = format!("check site {site} and the network to it");
+        // Without a quorum, neither an operator nor the user can change the members.
+        if !self.has_quorum {
+            return format!(
+                "{check}; the member must return with its data, because no quorum is left to replace it; if the data \
+                 is lost, see docs/operations/recovery.md#recover-from-a-surviving-site"
+            );
+        }
+        if self.membership.configuration.fault_model() == FaultModel::Byzantine {
+            return format!(
+                "{check}; its own operator restarts it, but only the council can replace it; see \
+                 docs/operations/organisations.md#operate-your-site"
+            );
+        }
+        format!(
+            "{check}; its own operator repairs it; if the site will not return, see \
+             docs/operations/sites.md#replace-a-lost-site"
+        )
     }
 
     /// Returns the next step for a service whose members the operator replaces.

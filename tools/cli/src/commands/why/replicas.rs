@@ -215,8 +215,9 @@ fn check_fault_tolerance(
         initial.voters().len(),
         if remaining == 1 { "remains" } else { "remain" }
     );
-    let next = "start replicas with empty directories, and add each with `lockstep members add ADDRESS --voter`";
-    Some(Finding::new(Severity::Wrong, Reason::FewVoters, &context.service, message, next))
+    let add = context.change("members add ADDRESS --voter");
+    let next = format!("start replicas with empty directories, and add each with `lockstep {add}`");
+    Some(Finding::new(Severity::Wrong, Reason::FewVoters, &context.service, message, &next))
 }
 
 /// Checks the status of one replica.
@@ -235,8 +236,17 @@ fn check_replica(
     let is_expendable = deletion_warning.is_none();
     let replacement_advice = if let Some(deletion_warning) = deletion_warning {
         deletion_warning
+    } else if context.has_operator
+        && let Some((site, _)) = name.split_once('/')
+    {
+        // A pod of the same name may run a healthy replica in this cluster.
+        format!("at site {site}, delete its volume claim and its pod, and the operator there replaces the replica")
     } else if context.has_operator {
         "delete its volume claim and its pod, and the operator replaces the replica".to_owned()
+    } else if let Some(slot) = slot
+        && context.proposal.is_some()
+    {
+        format!("restart it with an empty directory, {}", replacing::steps(context, &row.address, slot))
     } else {
         let address = &row.address;
         format!(
@@ -320,7 +330,8 @@ fn check_replica(
         let message = format!("standby (non-voting){}", lag.unwrap_or_default());
         let next = match slot {
             Some(slot) if !context.has_operator => {
-                format!("promote it once it has caught up: `lockstep members promote {slot}`")
+                let promote = context.change(&format!("members promote {slot}"));
+                format!("promote it once it has caught up: `lockstep {promote}`")
             }
             _ => "the operator promotes it once it has caught up".to_owned(),
         };
