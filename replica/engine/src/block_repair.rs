@@ -122,6 +122,13 @@ impl BlockRepair {
         self.snapshot_due.map(|(block, _)| block.height)
     }
 
+    /// Returns the height of the highest applied block that cannot be read, and that no peer has supplied. The replica
+    /// can go on without it, but a lagging peer cannot.
+    pub fn highest_lost(&self, applied: Height) -> Option<Height> {
+        let is_lost = |block: &&BlockId| block.height <= applied && self.search.has_failed_for(block.hash);
+        self.unreadable.iter().filter(is_lost).map(|block| block.height).max()
+    }
+
     /// Returns the height of the awaited block, if no peer has supplied it and it is time to try a snapshot instead.
     #[inline]
     pub fn take_snapshot_attempt(&mut self, now: Moment, applied: Height) -> Option<Height> {

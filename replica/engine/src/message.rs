@@ -57,8 +57,8 @@ pub enum PeerMessage {
         /// has damaged files to replace.
         wants_snapshot: bool,
     },
-    /// Answers a [`PeerMessage::Snapshots`] that wants a snapshot, in the crash model. The receiver may hear too few
-    /// peers to learn of an agreement from their announcements. An older release takes this for an announcement.
+    /// Answers a [`PeerMessage::Snapshots`] that wants a snapshot. The receiver may hear too few peers to learn of an
+    /// agreement from their announcements. An older release takes this for an announcement.
     Offer {
         /// The intact snapshots on the sender's disk, oldest first.
         kept: Vec<SnapshotRef>,

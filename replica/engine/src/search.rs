@@ -107,6 +107,11 @@ impl Search {
         self.pieces.values().any(|attempt| attempt.failed_rounds > 0)
     }
 
+    /// Returns whether all peers have been asked for this piece in vain.
+    pub fn has_failed_for(&self, piece: Digest) -> bool {
+        self.pieces.get(&piece).is_some_and(|attempt| attempt.failed_rounds > 0)
+    }
+
     /// Asks a peer that has connected before all others. It may have restarted, or be a member that a chain without the
     /// lost blocks does not show.
     pub fn on_connected(&mut self, peer: Slot) {

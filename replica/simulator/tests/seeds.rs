@@ -139,6 +139,8 @@ fn regression_seeds_pass() {
     run_all([273_675], Scenario::Short, &[]);
     // A transient error hits the read of the last copy of a block, while the log is being repaired.
     run_all([5_238], Scenario::Chaos, &[]);
+    // A leader has lost blocks and manifests below its checkpoint, and only its lagging follower has a snapshot.
+    run_all([7_101_020], Scenario::Short, &[]);
 }
 
 #[test]

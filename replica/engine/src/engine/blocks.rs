@@ -107,6 +107,10 @@ impl<D: Disk> Engine<D> {
             return;
         }
         self.repair_block(height);
+        // If the snapshot turns out to be damaged, a lagging peer may need the intact blocks that it covers.
+        if self.snapshots.is_verifying() {
+            return;
+        }
         if let Some(snapshot) = self.model.offered_snapshot()
             && snapshot.block.height >= height
             && !self.divergence.is_halted()

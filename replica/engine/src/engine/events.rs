@@ -180,6 +180,10 @@ impl<D: Disk> Engine<D> {
         self.clock.report_now();
         self.snapshots.on_peer_connected(peer);
         self.block_repair.search.on_connected(peer);
+        if !self.snapshots.has_way_in(self.served_above()) {
+            // The peer may be the only one to know that a snapshot is agreed, and says so only in reply to a request.
+            self.scrubber.request_snapshots(now);
+        }
         if self.divergence.is_halted() {
             // The peer may have restarted from a snapshot that differs, and must not serve it.
             self.announce_snapshots(now, Audience::All);
@@ -226,6 +230,8 @@ impl<D: Disk> Engine<D> {
             PeerMessage::Offer { kept, agreed } => {
                 if let Model::Crash(crash) = &self.model {
                     self.snapshots.on_offer(&agreed, &crash.consensus);
+                } else if self.model.accepts(from, epoch) {
+                    self.snapshots.on_untrusted_offer(from, &agreed, self.model.log_base());
                 }
                 let announcement = Announcement { kept, wants_reply: false, wants_snapshot: false };
                 self.on_announcement(now, from, epoch, announcement);
@@ -259,8 +265,8 @@ impl<D: Disk> Engine<D> {
         }
 
         // Even a sender that is not admitted may hold a snapshot that only this replica knows to be agreed.
-        if wants_snapshot && let Model::Crash(crash) = &self.model {
-            self.snapshots.send_offer(from, &crash.consensus, &mut self.out);
+        if wants_snapshot {
+            self.snapshots.send_offer(from, &mut self.out);
         }
         if !is_admitted {
             return;

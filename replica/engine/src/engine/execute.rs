@@ -114,7 +114,7 @@ impl<D: Disk> Engine<D> {
         }
         let is_replaying = self.execution.blocks_to_rebuild().is_some_and(|blocks| blocks > self.ready_lag_max());
         let is_late = self.lag.is_lasting() || self.health.executes_too_late();
-        if is_replaying || is_late || self.execution.stall().is_some() || self.snapshots.is_fetching() {
+        if is_replaying || is_late || self.execution.stall().is_some() || self.awaits_newer_state() {
             return Some(Refusal::Rebuilding);
         }
         None

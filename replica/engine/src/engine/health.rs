@@ -21,7 +21,7 @@ impl<D: Disk> Engine<D> {
 
     #[inline]
     fn cannot_execute(&self) -> bool {
-        self.divergence.is_halted() || self.execution.stall().is_some() || self.snapshots.is_fetching()
+        self.divergence.is_halted() || self.execution.stall().is_some() || self.awaits_newer_state()
     }
 
     /// Lets the health component compare this replica with its peers.

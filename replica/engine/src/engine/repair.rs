@@ -42,6 +42,23 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// Returns the height above which the log can serve every applied block, itself or with a peer's copy.
+    pub(super) fn served_above(&self) -> Height {
+        let highest_lost = self.block_repair.highest_lost(self.execution.applied());
+        highest_lost.unwrap_or_default().max(self.model.log_base())
+    }
+
+    /// Fetches a snapshot for lagging peers, if this replica has none that its log continues from without a gap.
+    pub(super) fn reopen_way_in(&mut self) {
+        // A replica that cannot go on fetches what it needs itself first.
+        let is_held_up =
+            self.divergence.is_halted() || self.model.is_recovering() || self.block_repair.not_found().is_some();
+        let served_above = self.served_above();
+        if !is_held_up && !self.snapshots.has_way_in(served_above) {
+            self.snapshots.fetch_way_in(served_above, self.execution.applied(), &self.model);
+        }
+    }
+
     /// Takes the next step toward the chain that the replica had before its log was damaged.
     fn rejoin_detached(&mut self, now: Moment) {
         if !self.model.is_recovering() {

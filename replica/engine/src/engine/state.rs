@@ -35,6 +35,7 @@ impl<D: Disk> Engine<D> {
                 self.propose_snapshot(now);
             }
             self.snapshots.reread_damaged(now, health, self.model.log_base(), &mut self.out);
+            self.reopen_way_in();
             self.announce_snapshots(now, Audience::Unconfirmed);
         }
 
@@ -62,6 +63,12 @@ impl<D: Disk> Engine<D> {
             self.compact_applied(now, height);
         }
         self.snapshots.report_damage(&mut self.out);
+    }
+
+    /// Returns whether the replica fetches a snapshot to catch up, and not just to serve it to its peers.
+    #[inline]
+    pub(super) fn awaits_newer_state(&self) -> bool {
+        self.snapshots.is_fetching_above(self.execution.applied())
     }
 
     /// Returns whether the peers of a Byzantine replica have compacted the blocks that it lacks.
@@ -235,7 +242,7 @@ impl<D: Disk> Engine<D> {
         let configuration = installed.manifest.configuration.clone();
         self.snapshots.on_installed(installed);
 
-        // The replica may have applied blocks beyond the snapshot during the transfer.
+        // The replica may have applied blocks beyond the snapshot during the transfer, or fetched it for its peers.
         let replaces_state = block.height > self.execution.applied() || self.divergence.health().needs_snapshot;
         if replaces_state {
             self.replace_state(now, executor);

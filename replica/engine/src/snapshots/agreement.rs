@@ -37,8 +37,14 @@ impl Announcements {
         self.announce_at = at;
     }
 
-    /// Records a peer's announcement. Snapshots below `log_base` are useless and do not enter the history.
+    /// Records a peer's announcement.
     pub fn record(&mut self, from: Slot, snapshots: Vec<SnapshotRef>, log_base: Height) {
+        self.add_supporter(from, &snapshots, log_base);
+        self.latest.insert(from, snapshots);
+    }
+
+    /// Records that a peer has or once had these snapshots. Those below `log_base` are useless and are left out.
+    pub fn add_supporter(&mut self, from: Slot, snapshots: &[SnapshotRef], log_base: Height) {
         self.history.retain(|snapshot, _| snapshot.block.height >= log_base);
         for snapshot in snapshots.iter().filter(|snapshot| snapshot.block.height >= log_base) {
             self.history.entry(*snapshot).or_default().insert(from);
@@ -50,7 +56,6 @@ impl Announcements {
             supporters.remove(&from);
         }
         self.history.retain(|_, supporters| !supporters.is_empty());
-        self.latest.insert(from, snapshots);
     }
 
     /// The snapshots in the history, oldest first.

@@ -196,6 +196,11 @@ impl Catalog {
         self.entries.iter().any(|entry| entry.height() == height)
     }
 
+    /// Returns whether a complete snapshot has this height. Some of its chunks may be damaged.
+    pub(super) fn has_complete(&self, height: Height) -> bool {
+        self.entries.iter().any(|entry| entry.height() == height && entry.condition == Condition::Complete)
+    }
+
     /// Returns whether the newest snapshot still waits for agreement.
     pub(super) fn awaits_agreement(&self) -> bool {
         self.entries.last().is_some_and(|entry| !entry.agreed)

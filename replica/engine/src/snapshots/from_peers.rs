@@ -3,6 +3,11 @@
 //! The local manifest has the digest of each chunk, so one peer's word is enough for it in both fault models, and that
 //! peer need not have the same snapshot. A replica therefore serves and fetches chunks in every condition, also while
 //! it has no state. Replicas whose snapshots are all damaged repair each other as long as each chunk has one copy.
+//!
+//! A replica needs no block that it has applied, but a lagging peer does, and the quorum may need that peer. Each
+//! replica therefore keeps a *way in* for such peers: an agreed snapshot and all blocks above it, or its whole log. If
+//! damage closes that way, the replica fetches a snapshot that opens it again, although its own state is newer. The
+//! source may be the lagging peer itself, which does not use a snapshot whose installation a crash has interrupted.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +22,7 @@ use crate::jobs::Job;
 use crate::message::PeerMessage;
 use crate::output::OutputBuffer;
 use crate::search::Search;
+use crate::snapshot_files::agreed::LISTED_MAX;
 use crate::snapshot_files::{SnapshotError, read_chunk};
 
 /// The damaged chunks that are being fetched.
@@ -91,6 +97,11 @@ impl Snapshots {
         self.sweeper.request();
     }
 
+    /// Returns whether the peers' copies of the damaged chunks may still make it unnecessary to fetch a snapshot.
+    pub(super) fn awaits_chunks(&self) -> bool {
+        self.catalog.has_damaged_chunk() && !self.chunks.search.has_failed()
+    }
+
     /// Returns whether the snapshots have damage that no peer's copy repairs. New snapshots then replace them.
     pub fn has_lasting_damage(&self) -> bool {
         self.catalog.has_lost_manifest() || (self.catalog.has_damaged_chunk() && self.chunks.search.has_failed())
@@ -103,18 +114,26 @@ impl Snapshots {
 
 // Agreement, as far as a single peer can tell of it.
 impl Snapshots {
-    /// Tells a peer that wants a snapshot which ones are agreed. Only the crash model takes a peer's word for that.
-    pub fn send_offer(&self, to: Slot, _: &CrashConsensus, out: &mut OutputBuffer) {
+    /// Tells a peer that wants a snapshot which ones are agreed.
+    pub fn send_offer(&self, to: Slot, out: &mut OutputBuffer) {
         let agreed: Vec<SnapshotRef> = self.catalog.agreements().iter().copied().collect();
         if !agreed.is_empty() {
             out.send(to, PeerMessage::Offer { kept: self.announceable(), agreed });
         }
     }
 
+    /// Takes a peer's word for these agreements, which only the crash model may do.
     pub fn on_offer(&mut self, agreed: &[SnapshotRef], _: &CrashConsensus) {
         for snapshot in agreed {
             self.catalog.add_agreement(*snapshot);
         }
+    }
+
+    /// Counts a Byzantine peer's list of agreements like an earlier announcement of those snapshots. The peer thus
+    /// vouches for a snapshot that it has lost, and a liar gains nothing that a false announcement would not give it.
+    pub fn on_untrusted_offer(&mut self, from: Slot, agreed: &[SnapshotRef], log_base: Height) {
+        let listed = &agreed[..agreed.len().min(LISTED_MAX)];
+        self.announcements.add_supporter(from, listed, log_base);
     }
 }
 
@@ -138,18 +157,46 @@ impl Snapshots {
         self.catalog.take_back_set_aside(is_on_chain)
     }
 
-    /// Starts to fetch an agreed snapshot that covers the lost block at `height`, unless a fetch is running. Each
-    /// attempt takes the next older one, since the newest may have no intact copy.
+    /// Starts to fetch an agreed snapshot that covers the lost block at `height`, unless a fetch is running.
     pub fn fetch_covering(&mut self, height: Height, applied: Height, consensus: &impl ConsensusView) {
-        if !self.fetcher.is_idle() {
+        let is_ahead = |block: BlockRef| block.height > applied || !consensus.chain().holds(block);
+        let mut agreed = self.known_agreed(consensus);
+        agreed.retain(|snapshot| snapshot.block.height >= height && is_ahead(snapshot.block));
+        self.fetch_next_of(&agreed, consensus);
+    }
+
+    /// Returns whether a lagging peer has a way in, if the log can serve only the blocks above `served_above`.
+    pub fn has_way_in(&self, served_above: Height) -> bool {
+        served_above == Height::ZERO || self.catalog.offer(served_above).is_some()
+    }
+
+    /// Starts to fetch an agreed snapshot that opens the way in again, unless other work may still do that.
+    pub fn fetch_way_in(&mut self, served_above: Height, applied: Height, consensus: &impl ConsensusView) {
+        if self.awaits_chunks() || self.writer.is_busy() {
             return;
         }
+        let mut agreed = self.known_agreed(consensus);
+        agreed.retain(|snapshot| (served_above..=applied).contains(&snapshot.block.height));
+        // A complete local snapshot lacks only single chunks or its agreement. Or else it differs from the agreed one,
+        // and must stay as the evidence of a divergence.
+        agreed.retain(|snapshot| !self.catalog.has_complete(snapshot.block.height));
+        self.fetch_next_of(&agreed, consensus);
+    }
+
+    /// Returns the snapshots that are known to be agreed, whether or not any replica still has them.
+    fn known_agreed(&self, consensus: &impl ConsensusView) -> BTreeSet<SnapshotRef> {
         let announced = self.announcements.known().filter(|snapshot| self.is_trusted(*snapshot, consensus));
         let mut agreed: BTreeSet<SnapshotRef> = announced.collect();
         agreed.extend(self.catalog.agreements());
-        let is_ahead = |block: BlockRef| block.height > applied || !consensus.chain().holds(block);
-        agreed.retain(|snapshot| snapshot.block.height >= height && is_ahead(snapshot.block));
+        agreed
+    }
 
+    /// Starts to fetch one of the `agreed` snapshots, unless a fetch is running. Each attempt takes the next older one,
+    /// since the newest may have no intact copy.
+    fn fetch_next_of(&mut self, agreed: &BTreeSet<SnapshotRef>, consensus: &impl ConsensusView) {
+        if !self.fetcher.is_idle() {
+            return;
+        }
         // After the oldest snapshot, the attempts start again with the newest.
         let older = self.chunks.last_covering.and_then(|last| agreed.range(..last).next_back());
         if let Some(snapshot) = older.or(agreed.last()).copied() {

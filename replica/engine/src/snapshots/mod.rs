@@ -215,6 +215,16 @@ impl Snapshots {
         self.fetcher.transfer().is_some()
     }
 
+    /// Returns whether the snapshot that is being fetched will replace the state at `applied`, because it is newer.
+    pub fn is_fetching_above(&self, applied: Height) -> bool {
+        self.fetcher.transfer().is_some_and(|transfer| transfer.snapshot().block.height > applied)
+    }
+
+    /// Returns whether chunks that may be damaged are still being read.
+    pub fn is_verifying(&self) -> bool {
+        self.is_verifying
+    }
+
     pub fn is_writing(&self) -> bool {
         self.writer.is_busy()
     }
@@ -357,10 +367,8 @@ impl Snapshots {
     /// Starts to fetch the newest agreed snapshot that the log continues from, unless a fetch is running or backing
     /// off.
     pub fn fetch_agreed(&mut self, consensus: &impl ConsensusView) {
-        // A peer's copies of the damaged chunks may be all that is needed.
-        let awaits_chunks = self.catalog.has_damaged_chunk() && !self.chunks.search.has_failed();
         if self.fetcher.is_idle()
-            && !awaits_chunks
+            && !self.awaits_chunks()
             && let Some((snapshot, holders)) = self.fetchable(consensus)
             && let Some(from) = holders.first()
         {
@@ -368,14 +376,14 @@ impl Snapshots {
         }
     }
 
-    /// Starts to fetch the newest snapshot above the chain that f+1 voters have announced, so that a correct one
-    /// vouches for it. Does nothing if a fetch is running or backing off.
+    /// Starts to fetch the newest snapshot above the chain that a correct replica vouches for: one of f+1 voters that
+    /// support it, or this one with its list of agreements. Does nothing if a fetch is running or backing off.
     pub fn fetch_vouched(&mut self, consensus: &impl ConsensusView) {
         let liars_max = if planted!("snapshot-of-one-peer") { 0 } else { consensus.config().liars_max() };
         let is_above_chain = |snapshot: &SnapshotRef| snapshot.block.height > consensus.chain().head().height;
         let source = self.announcements.known().rev().filter(is_above_chain).find_map(|snapshot| {
             let voters = self.announcements.supporters(snapshot).filter(|slot| consensus.is_voter(*slot)).count();
-            if voters <= liars_max {
+            if voters <= liars_max && !self.catalog.agreements().contains(&snapshot) {
                 return None;
             }
             let holder = self.announcements.holders(snapshot).next()?;

@@ -19,6 +19,7 @@ mod format_v4;
 mod forwarding;
 mod group;
 mod identity;
+mod lagging_peer;
 mod leadership;
 mod log;
 mod log_recovery;
