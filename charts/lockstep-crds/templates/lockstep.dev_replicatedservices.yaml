@@ -2368,6 +2368,12 @@ spec:
                     x-kubernetes-validations:
                     - message: "backup must be a name in the store: copy it from status.backupName of a ReplicatedServiceBackup, or from lockstep backup list"
                       rule: self.matches('^[a-zA-Z0-9][-._a-zA-Z0-9]*$')
+                  keepCode:
+                    description: |-
+                      Keep the code that the restored state contains, if stateMachine.wasm.sha256 names other code at the time of the
+                      restore. Otherwise that code is activated, and migrates the restored data. The field holds back no other code,
+                      so it can stay. Defaults to false.
+                    type: boolean
                   manual:
                     description: >-
                       Start no Job, and wait until you have imported a state yourself, for example
@@ -3607,8 +3613,8 @@ spec:
                   canaryReplicas:
                     description: |-
                       The number of pods that a rollout replaces, from the highest ordinal down. The others keep their image and
-                      settings until you raise or remove this field, unless they cannot run or Kubernetes recreates them. With 0, no
-                      rollout starts. Of several sites, only the first has canaries. By default, a rollout replaces all pods.
+                      settings until you raise or remove this field, also when Kubernetes recreates them. With 0, no rollout starts.
+                      Of several sites, only the first has canaries. By default, a rollout replaces all pods.
                     format: int32
                     nullable: true
                     type: integer
@@ -4051,6 +4057,12 @@ spec:
                     type: string
                   sha256:
                     description: The SHA-256 of the active code.
+                    type: string
+                  sha256AtRestore:
+                    description: |-
+                      The SHA-256 that the spec named when a restore brought other code. It is absent once that code is active, or the
+                      spec has named another. spec.restore.keepCode holds back only this code.
+                    nullable: true
                     type: string
                   version:
                     description: >-
@@ -4577,9 +4589,6 @@ spec:
         - fieldPath: .spec.site
           message: "each pod of this site needs its address: lower spec.replicas first, and remove the address once its pod is gone"
           rule: "!has(self.spec.site) || !has(oldSelf.status) || !has(oldSelf.status.replicas) || (has(oldSelf.spec.site) && self.spec.site.sites == oldSelf.spec.site.sites) || self.spec.site.sites.all(site, site.name != self.spec.site.name || site.addresses.size() >= oldSelf.status.replicas) || ((!has(oldSelf.spec.site) || oldSelf.spec.site.sites.size() == 1) && has(oldSelf.status.members) && oldSelf.status.members.exists(member, has(member.pod) && member.pod.contains('/')) && self.spec.site.sites.all(site, site.name != self.spec.site.name || site.addresses.size() >= oldSelf.status.members.filter(member, has(member.pod) && !member.pod.contains('/')).size()))"
-        - fieldPath: .spec.site
-          message: "spec.site cannot be combined with spec.restore: restore the service in one cluster, and then replace the field"
-          rule: "!has(self.spec.site) || !has(self.spec.restore)"
         - fieldPath: .spec.site
           message: "spec.site cannot be combined with preferredLeaderZone: remove that, and move the leader with lockstep transfer"
           rule: "!has(self.spec.site) || !has(self.spec.consensus) || !has(self.spec.consensus.preferredLeaderZone)"
