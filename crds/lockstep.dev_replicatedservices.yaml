@@ -4529,8 +4529,8 @@ spec:
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
         - message: "status.genesis is immutable once recorded: create another resource to start a new service"
           rule: "!has(oldSelf.status) || !has(oldSelf.status.genesis) || (has(self.status) && has(self.status.genesis) && self.status.genesis == oldSelf.status.genesis)"
-        - message: "spec.restore cannot be added to an existing service, unless it names only the store of spec.backup: create a new resource with another name"
-          rule: "!has(self.spec.restore) || has(oldSelf.spec.restore) || !has(self.status) || !has(self.status.genesis) || has(self.status.restore) || ((has(self.spec.backup) || has(self.spec.serviceId)) && has(self.spec.restore.store) && !has(self.spec.restore.backup) && !has(self.spec.restore.toHeight) && !has(self.spec.restore.toTime))"
+        - message: "spec.restore cannot be added to an existing service, unless it names only the store of spec.backup, or is manual in a Byzantine service: create a new resource with another name"
+          rule: "!has(self.spec.restore) || has(oldSelf.spec.restore) || !has(self.status) || !has(self.status.genesis) || has(self.status.restore) || ((has(self.spec.backup) || has(self.spec.serviceId)) && has(self.spec.restore.store) && !has(self.spec.restore.backup) && !has(self.spec.restore.toHeight) && !has(self.spec.restore.toTime)) || (self.spec.faultModel == 'Byzantine' && has(self.spec.restore.manual) && self.spec.restore.manual)"
         - message: "spec.restore cannot change while the state is being imported: wait until the restore has completed or failed"
           rule: "!has(self.spec.restore) || !has(oldSelf.spec.restore) || self.spec.restore == oldSelf.spec.restore || !has(self.status) || !has(self.status.restore) || self.status.restore.phase != 'Running'"
         - message: "spec.restore cannot be removed while the replicas wait for it: correct it, or wait until it has completed"

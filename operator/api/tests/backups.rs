@@ -138,6 +138,17 @@ fn existing_service_accepts_only_a_restore_of_the_newest_state() {
 }
 
 #[test]
+fn existing_byzantine_service_accepts_a_manual_restore() {
+    let example = include_str!("../../../examples/byzantine.yaml");
+    let [old, new] = ["", "  restore: {manual: true}\n"].map(|field| {
+        let mut resource = resource::parse(&format!("{example}{field}")).expect("valid");
+        resource.status.get_or_insert_default().genesis = Some("01".to_owned());
+        resource
+    });
+    assert_eq!(resource::validate_update(&new, &old), Ok(()));
+}
+
+#[test]
 fn backup_resource_is_validated() {
     let named = |name: &str| ReplicatedServiceBackup::new(name, BackupSpec::of("kv"));
     assert_eq!(backup::validate(&named("before-upgrade")), Ok(()));

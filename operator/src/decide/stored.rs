@@ -17,7 +17,8 @@
 //! - No service is founded empty while any site's store has backups that may be its own, or has not been searched.
 //! - A service is founded only if the replicas of all sites await a restore, or none do. One that accepted a write
 //!   would rule the restore out.
-//! - No site restores its newest state while another offers a newer one, even if that site's restore has failed.
+//! - No site restores its newest state while another offers a newer one, unless that site's restore has failed and
+//!   the spec accepts a loss.
 //!
 //! Byzantine sites take no part. They do not trust each other's backups, and their council approves a restore.
 
@@ -178,22 +179,25 @@ pub fn starts_empty(service: &Service, observed: &Observed, stored: &Stored) -> 
     (has_decided || has_found_nothing) && sources.iter().all(allows)
 }
 
-/// The reason why a site does not start its restore Job.
+/// Whether a site may start its restore Job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Yield {
-    /// The restore proceeds elsewhere, or is about to.
+pub enum Turn {
+    /// It may.
+    Ours,
+    /// It may because the spec accepts a loss, although this site has newer backups, whose restore has failed.
+    InsteadOf(String),
+    /// The restore proceeds elsewhere, or is about to. This is the message.
     Waiting(String),
-    /// It needs an administrator.
+    /// The restore needs an administrator. This is the message.
     Stuck(String),
 }
 
-/// Returns the reason why this site must not run its restore Job now.
-pub fn before_restoring(service: &Service, observed: &Observed, stored: &Stored) -> Option<Yield> {
-    let site = service.site.as_ref()?;
-    let own = offer(service, observed, stored);
+/// Decides whether this site runs the restore Job.
+pub fn turn_to_restore(service: &Service, observed: &Observed, stored: &Stored) -> Turn {
+    let (Some(site), Some(restore)) = (&service.site, &service.restore) else { return Turn::Ours };
     match stored {
-        Stored::Searching => return Some(Yield::Waiting("searching the store for the newest backups".to_owned())),
-        Stored::Unreadable(problem) => return Some(Yield::Stuck(problem.message.clone())),
+        Stored::Searching => return Turn::Waiting("searching the store for the newest backups".to_owned()),
+        Stored::Unreadable(problem) => return Turn::Stuck(problem.message.clone()),
         Stored::Unneeded | Stored::Nothing | Stored::Backups(_) => {}
     }
 
@@ -203,26 +207,31 @@ pub fn before_restoring(service: &Service, observed: &Observed, stored: &Stored)
         let position = site.sites.iter().position(|listed| listed.name == name);
         (source == Source::Chosen, millis, Reverse(position))
     };
-    // Any site that reaches a named backup, height or time has the right state. The newest one has no such proof.
-    let names_point = service.restore.iter().any(|restore| restore.store.is_some() && restore.newest_of().is_none());
+    let own_rank = rank(&site.name, offer(service, observed, stored).source);
 
-    let mut ahead = Vec::new();
+    let mut failed_ahead = None;
     for (name, offer) in other_offers(service, observed) {
         let Some(offer) = offer.filter(|offer| offer.source != Source::Unknown) else {
-            return Some(Yield::Waiting(awaiting_search(name)));
+            return Turn::Waiting(awaiting_search(name));
         };
-        let has_passed = names_point && offer.has_failed;
-        if offer.awaits_restore && !has_passed && rank(name, offer.source) > rank(&site.name, own.source) {
-            ahead.push((name, offer));
+        if !offer.awaits_restore || rank(name, offer.source) < own_rank {
+            continue;
         }
+        if !offer.has_failed {
+            return Turn::Waiting(format!("waiting for the restore at site {name}, which goes first"));
+        }
+        failed_ahead = Some(name);
     }
 
-    let (first, offer) = ahead.into_iter().max_by_key(|(name, offer)| rank(name, offer.source))?;
-    if offer.has_failed {
-        return Some(Yield::Stuck(format!(
-            "the restore has failed at site {first}, whose status says why; to accept the older backups of another \
-             site, remove spec.restore at site {first}"
-        )));
+    // Any site that reaches a named backup, height or time has the right state. The newest one has no such proof.
+    let names_point = restore.store.is_some() && restore.newest_of().is_none();
+    match failed_ahead {
+        None => Turn::Ours,
+        Some(_) if names_point => Turn::Ours,
+        Some(name) if restore.allow_incomplete => Turn::InsteadOf(name.to_owned()),
+        Some(name) => Turn::Stuck(format!(
+            "the restore has failed at site {name}, whose status says why; to accept the backups of this site, which \
+             may be older, set spec.restore.allowIncomplete here"
+        )),
     }
-    Some(Yield::Waiting(format!("site {first} has the state to restore, and imports it")))
 }

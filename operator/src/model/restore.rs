@@ -3,6 +3,7 @@
 //! A manifest in Git is applied again after every prune and every disaster, so the field must be able to stay.
 
 use lockstep_api::resource::{Restore, RestorePhase, Store};
+use lockstep_types::FaultModel;
 use serde_json::json;
 
 use crate::model::drift;
@@ -42,7 +43,10 @@ fn parent(store: &Store) -> Option<Store> {
 /// Returns true if the field only prepares for the loss of the volumes, so that a running service satisfies it.
 pub fn is_fallback_only(service: &Service) -> bool {
     let is_fallback = service.adopt.is_some() && service.restore.as_ref().and_then(Restore::newest_of).is_some();
-    is_fallback || is_from_own_store(service)
+    // A Job would import the state under an admin key, so a service with a council prepares with a manual restore.
+    let awaits_council =
+        service.fault_model == FaultModel::Byzantine && service.restore.iter().any(|restore| restore.manual);
+    is_fallback || awaits_council || is_from_own_store(service)
 }
 
 /// Returns true if the status shows that the service did not start from the state that the field asks for.

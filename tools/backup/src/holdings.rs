@@ -12,7 +12,7 @@
 //! `kv/new` leads only to height 90, and that counts as a loss.
 //!
 //! A directory may also be the store of an unrelated service. Its holdings are left out, unless the store itself has
-//! none, or the caller names that service.
+//! none, the caller names that service, or it may be a successor.
 
 use std::collections::BTreeSet;
 
@@ -123,16 +123,46 @@ impl Holdings {
         self.all.retain(|holding| wanted(holding.catalog.service));
     }
 
-    /// Keeps the holdings of the services in the store itself, of `origin`, and of all that descend from those. If
-    /// there is no such service, it keeps all.
+    /// Keeps the holdings of the services in the store itself, of `origin`, and of all that descend from those or may
+    /// do so. If there is no such service, it keeps all.
     pub fn retain_related(&mut self, lineage: &Lineage, origin: Option<ServiceId>) {
         let in_root = self.all.iter().filter(|holding| holding.store.url() == self.root.url());
         let founders: Vec<ServiceId> = in_root.map(|holding| holding.catalog.service).chain(origin).collect();
         if founders.is_empty() {
             return;
         }
-        let related: BTreeSet<ServiceId> = founders.into_iter().flat_map(|id| lineage.family(id)).collect();
+        let mut related: BTreeSet<ServiceId> = founders.into_iter().flat_map(|id| lineage.family(id)).collect();
+
+        // A recovery from volumes leaves no record. So a service with the same machine that began after one of these had
+        // ended stays too, and the user must choose between them.
+        let lifetimes = self.lifetimes();
+        let (known, others): (Vec<&Lifetime>, Vec<&Lifetime>) =
+            lifetimes.iter().partition(|lifetime| related.contains(&lifetime.service));
+        let last_known = known.last();
+        let may_continue = |other: &&Lifetime| {
+            last_known.is_some_and(|last| {
+                other.since > last.until && self.machine_of(other.service) == self.machine_of(last.service)
+            })
+        };
+        related.extend(others.into_iter().filter(may_continue).map(|lifetime| lifetime.service));
         self.retain(|service| related.contains(&service));
+    }
+
+    fn catalogs_of(&self, service: ServiceId) -> impl Iterator<Item = &Catalog> {
+        self.all.iter().map(|holding| &holding.catalog).filter(move |catalog| catalog.service == service)
+    }
+
+    fn machine_of(&self, service: ServiceId) -> Option<&str> {
+        let backup = self.catalogs_of(service).find_map(|catalog| catalog.backups.first())?;
+        Some(&backup.genesis.machine)
+    }
+
+    /// Returns true if a gap or a lost record keeps every holding from the newest state that `service` has stored.
+    pub fn has_lost_newest(&self, service: ServiceId) -> bool {
+        let newest = self.catalogs_of(service).map(|catalog| catalog.newest).max();
+        let reaches_it =
+            |catalog: &Catalog| Some(catalog.newest) == newest && catalog.plan(None, Point::Newest).is_ok();
+        !self.catalogs_of(service).any(reaches_it)
     }
 
     /// Returns the catalogs of all holdings. A service has one for each of its directories.

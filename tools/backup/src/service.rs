@@ -29,6 +29,21 @@ pub struct Survey {
     time: Option<LogTime>,
     /// The followers come first, because the leader has the most other work.
     pub(crate) voters: Vec<(AdminClient, ReplicaStatus)>,
+    /// See [`Survey::with_own_replicas`].
+    pub(crate) own_replicas: Option<Vec<(AdminClient, ReplicaStatus)>>,
+}
+
+/// How many of the replicas that deliver data must say the same, and how many of them may lie.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Witnesses {
+    pub quorum: usize,
+    pub liars_max: usize,
+}
+
+impl Witnesses {
+    pub fn of(members: &Configuration) -> Self {
+        Witnesses { quorum: members.quorum(), liars_max: members.liars_max() }
+    }
 }
 
 impl Survey {
@@ -49,7 +64,31 @@ impl Survey {
         let mut heads: Vec<Height> = voters.iter().map(|(_, status)| status.head).collect();
         heads.sort_unstable();
         let committed_max = heads.get(configuration.quorum() - 1).copied();
-        Survey { epochs: Epochs::new(&genesis), genesis, configuration, committed_max, time: None, voters }
+        let epochs = Epochs::new(&genesis);
+        Survey { epochs, genesis, configuration, committed_max, time: None, voters, own_replicas: None }
+    }
+
+    /// Reads snapshots and blocks only from these replicas, and takes their word for what no certificate proves.
+    ///
+    /// An organisation is the admin of its own replicas only, so it cannot have f+1 voters confirm a snapshot. It need
+    /// not, because a council compares the stores of its members before it restores one.
+    #[must_use]
+    pub fn with_own_replicas(self, mut replicas: Vec<(AdminClient, ReplicaStatus)>) -> Self {
+        replicas.retain(|(_, status)| status.genesis.as_ref() == Some(&self.genesis));
+        Survey { own_replicas: Some(replicas), ..self }
+    }
+
+    /// Returns the replicas that may deliver snapshots and blocks.
+    pub(crate) fn sources(&self) -> impl Iterator<Item = &AdminClient> {
+        self.own_replicas.as_ref().unwrap_or(&self.voters).iter().map(|(replica, _)| replica)
+    }
+
+    /// Returns what it takes to believe the [sources](Self::sources).
+    pub(crate) fn witnesses(&self) -> Witnesses {
+        match &self.own_replicas {
+            Some(replicas) => Witnesses { quorum: replicas.len().max(1), liars_max: 0 },
+            None => Witnesses::of(&self.configuration),
+        }
     }
 
     /// Adds the membership changes of the credentials. The voters of earlier epochs can then vouch for nothing.
@@ -133,9 +172,14 @@ impl Survey {
             )
         };
         let refusals = errors.iter().filter(is_permanent).count();
-        let others = self.voters.len().saturating_sub(refusals);
-        if self.is_enough(refusals) && !self.is_enough(others) {
-            return BackupError::Refused(message);
+        let others = self.sources().count().saturating_sub(refusals);
+        let liars_max = self.witnesses().liars_max;
+        if refusals > liars_max && others <= liars_max {
+            // The advice comes first, because a report may cut the message short.
+            let is_admin_of_some = others > 0;
+            let advice =
+                if is_admin_of_some { "only your own replica answers, so pass --trust-endpoints; " } else { "" };
+            return BackupError::Refused(format!("{advice}{message}"));
         }
         BackupError::Unavailable(message)
     }

@@ -46,7 +46,11 @@ pub(crate) async fn take(service: &impl Service, mut survey: Survey) -> Result<H
         skipped.extend(may_have_skipped(&before, &survey, height));
 
         let agreed = || survey.voters.iter().filter(|(_, status)| status.snapshots.agreed >= Some(height));
-        if survey.is_enough(agreed().count()) {
+        let has_source = survey
+            .own_replicas
+            .as_ref()
+            .is_none_or(|replicas| replicas.iter().any(|(_, status)| status.snapshots.agreed >= Some(height)));
+        if survey.is_enough(agreed().count()) && has_source {
             // The leader has the most other work, so the followers get a moment to become able to serve the snapshot.
             let followers = agreed().filter(|(_, status)| status.role != Role::Leader).count();
             let all_have_agreed = agreed().count() == survey.voters.len();
@@ -103,12 +107,13 @@ pub(crate) async fn open(
     height: Height,
     failures: &BTreeMap<String, u32>,
 ) -> Result<(Manifest, SnapshotReader), BackupError> {
-    let mut voters: Vec<&AdminClient> = survey.voters.iter().map(|(replica, _)| replica).collect();
+    let mut voters: Vec<&AdminClient> = survey.sources().collect();
     voters.sort_by_key(|replica| failures.get(replica.address()));
     let mut errors = Vec::new();
-    let certified = if survey.is_byzantine() { Some(certified_history(survey).await?.newest().clone()) } else { None };
+    let needs_endorsements = survey.is_byzantine() && survey.own_replicas.is_none();
+    let certified = if needs_endorsements { Some(certified_history(survey).await?.newest().clone()) } else { None };
     // Under load the newest snapshot changes quickly, so the voters that must match are asked at the same time.
-    let group_size = if survey.is_byzantine() { voters.len().max(1) } else { 1 };
+    let group_size = if needs_endorsements { voters.len().max(1) } else { 1 };
     for group in voters.chunks(group_size) {
         let results = join_all(group.iter().map(|replica| open_on(replica, survey, wanted, height))).await;
         let mut opened = Vec::new();
@@ -120,7 +125,7 @@ pub(crate) async fn open(
         }
 
         let is_vouched = |manifest: &Manifest| {
-            // In the crash model, the word of one replica suffices.
+            // In the crash model, the word of one replica suffices. So does that of the caller's own.
             let Some(members) = &certified else { return true };
             let digest = manifest.reference().manifest;
             let signatures = opened.iter().filter_map(|(_, reader)| reader.endorsement());

@@ -16,6 +16,7 @@ use lockstep_client::proof::{Certificate, Ed25519, verify};
 use lockstep_client::{AdminClient, AdminError};
 use lockstep_types::{Block, BlockRef, Configuration, Height, ServiceId};
 
+use crate::service::Witnesses;
 use crate::{BackupError, Survey};
 
 /// The time to wait for a page.
@@ -93,7 +94,7 @@ pub(crate) struct Page {
 
 impl<'a> Tail<'a> {
     pub fn new(survey: &'a Survey) -> Self {
-        let replicas = survey.voters.iter().map(|(replica, _)| replica.clone().with_timeout(PAGE_TIMEOUT)).collect();
+        let replicas = survey.sources().map(|replica| replica.clone().with_timeout(PAGE_TIMEOUT)).collect();
         Tail { survey, replicas, errors: Vec::new() }
     }
 
@@ -110,7 +111,7 @@ impl<'a> Tail<'a> {
         if self.survey.is_byzantine() {
             let pages: FuturesUnordered<_> =
                 self.replicas.iter().map(|replica| read_certified(replica, after)).collect();
-            return choose(pages, &self.survey.configuration, position).await.map_err(|errors| failure(&errors));
+            return choose(pages, self.survey.witnesses(), position).await.map_err(|errors| failure(&errors));
         }
 
         // In the crash model, the first replica that has blocks delivers them. One that fails is not asked again.
@@ -155,12 +156,11 @@ impl<'a> Tail<'a> {
 /// A gap cannot be undone, so it needs the word of a quorum, and every other replica gets the time to deliver.
 pub(crate) async fn choose(
     mut responses: impl Stream<Item = Result<Page, AdminError>> + Unpin,
-    members: &Configuration,
+    witnesses: Witnesses,
     position: &mut Position,
 ) -> Result<Next, Vec<AdminError>> {
     let after = position.block.height;
-    let quorum = members.quorum();
-    let liars = members.liars_max();
+    let Witnesses { quorum, liars_max: liars } = witnesses;
     let mut pages: Vec<Page> = Vec::new();
     let mut errors = Vec::new();
     let mut all_have_responded = false;

@@ -102,7 +102,8 @@ impl Organisations {
         let [clients, peers, metrics] = [0, 1, 2].map(|offset| self.addresses(offset));
         for (index, site) in SITES.iter().enumerate() {
             let command = format!(
-                "exec lockstep replica --data-dir {name}-{site} --fault-model byzantine --segment-bytes 8388608 \
+                "if [ -e {site}.token ]; then LOCKSTEP_ADMIN_TOKEN=$(<{site}.token); fi
+                 exec lockstep replica --data-dir {name}-{site} --fault-model byzantine --segment-bytes 8388608 \
                  --client-listen {} --metrics-listen {} --peer-listen {peer} --advertise-peer {peer} --peers {} \
                  {options}",
                 clients[index],
@@ -113,6 +114,15 @@ impl Organisations {
             let replica = Dev::run(self.bash(&command).stderr(Stdio::null()));
             self.replicas.push(replica);
         }
+    }
+
+    /// Restarts the replicas with tokens that differ, so that each organisation is the admin of its own replica only.
+    fn part_tokens(&mut self) {
+        for site in SITES {
+            fs::write(self.dir.path().join(format!("{site}.token")), site.repeat(32)).unwrap();
+        }
+        self.start("old", "");
+        self.ok("lockstep kv get owner --timeout 60s");
     }
 
     /// Bootstraps the replicas with a genesis that names the council.
@@ -142,10 +152,12 @@ impl Organisations {
         self.found();
     }
 
-    /// Starts the archiver of a site's store.
+    /// Starts the archiver of a site's store, which has rights only at that site's replica.
     fn archive(&self, site: &str) -> Dev {
-        self.ok(&format!("lockstep backup create --store {site}-store --timeout 60s"));
-        Dev::run(&mut self.bash(&format!("exec lockstep backup archive --store {site}-store --interval 100ms")))
+        let lockstep = format!("LOCKSTEP_ADMIN_TOKEN=$(<{site}.token) exec lockstep backup");
+        let options = format!("--store {site}-store --endpoints $(<{site}.address) --trust-endpoints");
+        self.ok(&format!("{lockstep} create {options} --timeout 60s"));
+        Dev::run(&mut self.bash(&format!("{lockstep} archive {options} --interval 100ms")))
     }
 
     /// Waits until a site's store reaches all blocks that the service has.
@@ -176,6 +188,10 @@ fn collect_replica_ids(value: &Value, ids: &mut Vec<String>) {
 #[ignore = "slow: tests/run byzantine-cli"]
 fn long_byzantine_council_restores_from_its_members_stores_as_the_guide_shows() {
     let mut organisations = Organisations::founded();
+    organisations.part_tokens();
+    let own_backup = "LOCKSTEP_ADMIN_TOKEN=$(<c.token) lockstep backup create --store probe --endpoints $(<c.address)";
+    organisations.fails(own_backup, "pass --trust-endpoints");
+    organisations.ok(&format!("{own_backup} --trust-endpoints; lockstep backup verify --store probe"));
 
     // The stores of a and b start from different backups, and that of b ends later. The state takes several calls.
     let archiver_of_a = organisations.archive("a");
@@ -188,7 +204,7 @@ fn long_byzantine_council_restores_from_its_members_stores_as_the_guide_shows() 
     organisations.ok("lockstep kv put owner bob");
     organisations.until_archived("b");
     drop(archiver_of_b);
-    organisations.ok("cp -r a-store c-store; cp -r b-store d-store");
+    organisations.ok("cp -r a-store c-store; cp -r b-store d-store; rm ./*.token");
 
     organisations.found_again("new", "");
     organisations.seat();

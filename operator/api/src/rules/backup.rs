@@ -132,9 +132,10 @@ pub const RESTORE_AT_CREATION: Rule = (
     "!has(self.spec.restore) || has(oldSelf.spec.restore) || !has(self.status) || !has(self.status.genesis) || \
      has(self.status.restore) || ((has(self.spec.backup) || has(self.spec.serviceId)) && \
      has(self.spec.restore.store) && !has(self.spec.restore.backup) && !has(self.spec.restore.toHeight) && \
-     !has(self.spec.restore.toTime))",
-    "spec.restore cannot be added to an existing service, unless it names only the store of spec.backup: create a \
-     new resource with another name",
+     !has(self.spec.restore.toTime)) || \
+     (self.spec.faultModel == 'Byzantine' && has(self.spec.restore.manual) && self.spec.restore.manual)",
+    "spec.restore cannot be added to an existing service, unless it names only the store of spec.backup, or is manual \
+     in a Byzantine service: create a new resource with another name",
 );
 /// Keeps `spec.restore` unchanged during the import, which cannot switch to another state.
 pub const RESTORE_FIXED: Rule = (

@@ -3,7 +3,7 @@
 use lockstep_api::resource::RestorePhase;
 
 use super::*;
-use crate::decide::stored::{Yield, before_restoring, offer, starts_empty, store_to_search};
+use crate::decide::stored::{Turn, offer, starts_empty, store_to_search, turn_to_restore};
 use crate::model::problem::Problem;
 use crate::model::stored::{Backups, Stored};
 
@@ -97,18 +97,18 @@ impl World {
         offer(&self.services[index], cluster, &cluster.history.stored).awaits_restore
     }
 
-    fn yields(&self) -> [Option<Yield>; 3] {
+    fn turns(&self) -> [Turn; 3] {
         let of = |index: usize| {
             let cluster = &self.clusters[index];
-            before_restoring(&self.services[index], cluster, &cluster.history.stored)
+            turn_to_restore(&self.services[index], cluster, &cluster.history.stored)
         };
         [0, 1, 2].map(of)
     }
 
     /// Returns the sites that may run their restore Jobs.
     fn restoring(&self) -> Vec<usize> {
-        let yields = self.yields();
-        (0..3).filter(|index| yields[*index].is_none()).collect()
+        let turns = self.turns();
+        (0..3).filter(|index| turns[*index] == Turn::Ours).collect()
     }
 
     fn fail(&mut self, index: usize) {
@@ -220,7 +220,7 @@ fn rebuilt_site_gives_no_advice_about_its_store_while_the_others_are_silent() {
 }
 
 #[test]
-fn failed_restore_gives_way_only_if_the_spec_names_a_point_or_the_user_withdraws_it() {
+fn failed_restore_gives_way_only_if_the_spec_names_a_point_or_accepts_a_loss() {
     let findings = [&backups(1), &backups(3), &backups(2)];
     let mut at_height = World::new(SITES.map(|name| site(name, AT_HEIGHT)), findings);
     at_height.fail(1);
@@ -228,9 +228,9 @@ fn failed_restore_gives_way_only_if_the_spec_names_a_point_or_the_user_withdraws
 
     let mut newest = World::new(SITES.map(|name| site(name, NEWEST)), findings);
     newest.fail(1);
-    let [Some(Yield::Stuck(advice)), None, Some(Yield::Stuck(_))] = newest.yields() else { panic!("not stuck") };
-    assert!(advice.ends_with("remove spec.restore at site b"), "{advice}");
-    newest.services[1] = site("b", "");
+    let [Turn::Waiting(_), Turn::Ours, Turn::Stuck(advice)] = newest.turns() else { panic!("{:?}", newest.turns()) };
+    assert!(advice.ends_with("set spec.restore.allowIncomplete here"), "{advice}");
+    newest.services[2].restore.as_mut().expect("the field").allow_incomplete = true;
     newest.settle();
-    assert!(matches!(newest.yields(), [Some(Yield::Waiting(_)), _, None]));
+    assert!(matches!(newest.turns(), [Turn::Waiting(_), _, Turn::InsteadOf(site)] if site == "b"));
 }

@@ -32,6 +32,9 @@ pub fn template(service: &Service, task: &Task<'_>) -> PodTemplateSpec {
     if matches!(task, Task::Search { .. }) {
         add_variables(&mut pod, &[("LOCKSTEP_BEFORE_FOUNDING", Some(&service.name))]);
     }
+    if matches!(task, Task::Create { .. } | Task::Archive { .. }) && service.is_byzantine_site() {
+        add_variables(&mut pod, &[("LOCKSTEP_TRUST_ENDPOINTS", Some("true"))]);
+    }
     if task.calls_replicas() {
         add_admin(&mut pod, service);
     }

@@ -25,7 +25,7 @@ use crate::build::command_pod::typed;
 use crate::build::restore::{is_awaiting, recorded_phase};
 use crate::cluster::error::Error;
 use crate::cluster::namespace::{Cluster, explain};
-use crate::decide::stored::{Yield, before_restoring, starts_empty};
+use crate::decide::stored::{Turn, starts_empty, turn_to_restore};
 use crate::model::consent::Shared;
 use crate::model::object::{HASH, annotation, controller};
 use crate::model::observed::Observed;
@@ -40,6 +40,9 @@ pub const REFUSED: &str =
 
 /// The message of sites that have found nothing to restore.
 const STARTS_EMPTY: &str = "no site's store had a backup, so the service started empty";
+
+/// The annotation of a Job that names a site with newer backups. The Job itself cannot know that its state lacks those.
+const INSTEAD_OF: &str = "lockstep.dev/instead-of-site";
 
 /// The state of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -237,30 +240,31 @@ pub fn plan(
         let message = format!("Job {} belongs to something else; delete it if nothing needs it", job_name(service));
         return (Report::stuck(RestorePhase::Pending, message), None);
     }
-    if own.is_none()
-        && service.recorded.is_some()
-        && let Some(reason) = before_restoring(service, observed, stored)
-    {
-        return match reason {
-            Yield::Waiting(message) => (Report::new(RestorePhase::Pending, Some(message)), None),
-            Yield::Stuck(message) => (Report::stuck(RestorePhase::Pending, message), None),
-        };
+
+    let is_due = own.is_none() && service.recorded.is_some();
+    let turn = if is_due { turn_to_restore(service, observed, stored) } else { Turn::Ours };
+    let passed_site = match turn {
+        Turn::Ours => None,
+        Turn::InsteadOf(site) => Some(site),
+        Turn::Waiting(message) => return (Report::new(RestorePhase::Pending, Some(message)), None),
+        Turn::Stuck(message) => return (Report::stuck(RestorePhase::Pending, message), None),
+    };
+    let (report, mut change) = import(service, observed, &with_latest_service(service, restore, stored), own);
+    if let (Some(Change::Start(job)), Some(site)) = (&mut change, passed_site) {
+        job.metadata.annotations.get_or_insert_default().insert(INSTEAD_OF.to_owned(), site);
     }
-    import(service, observed, &with_latest_service(service, restore, stored), own)
+    (report, change)
 }
 
 /// Names the latest of the services that have succeeded each other in a site's own store.
 ///
 /// Only the site that ran the last restore has the store's record of it. On another site's volume, the Job would take
-/// the two services for unrelated ones, or not get from the one that the spec names to its successor.
+/// the two services for unrelated ones. A service that the spec names stays, because the later one may have started
+/// empty.
 fn with_latest_service(service: &Service, restore: &Restore, stored: &Stored) -> Restore {
     let mut restore = restore.clone();
     let Stored::Backups(backups) = stored else { return restore };
-    let includes_named_service = match &restore.service_id {
-        Some(named) => ServiceId::parse(named).is_some_and(|named| backups.own.contains(&named)),
-        None => true,
-    };
-    if backups.is_succession && includes_named_service && is_from_own_store(service) {
+    if restore.service_id.is_none() && backups.is_succession && is_from_own_store(service) {
         restore.service_id = backups.own.first().map(ServiceId::to_string);
     }
     restore
@@ -282,6 +286,10 @@ fn complete(service: &Service, job: Option<&Found>) -> (Report, Option<Change>) 
             let may_have_gap = restore.newest_of().is_some() && report.status.complete.is_none();
             let warning = result["missing"].as_str().or(result["warning"].as_str());
             report.status.message = warning.or(may_have_gap.then_some(unchecked)).map(quoted);
+        }
+        if let Some(site) = job.and_then(|job| annotation(&job.metadata, INSTEAD_OF)) {
+            report.status.complete = Some(false);
+            report.status.message = Some(format!("site {} may have had newer backups", quoted(site)));
         }
     }
 

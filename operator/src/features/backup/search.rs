@@ -22,7 +22,6 @@ use crate::model::consent::Shared;
 use crate::model::object::{HASH, annotation, controller};
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
-use crate::model::restore::is_from_own_store;
 use crate::model::stored::{Backups, Stored};
 use crate::model::validate::Service;
 
@@ -93,7 +92,7 @@ impl Search {
         }
 
         self.recheck = Some(job.recheck());
-        let Some(mut stored) = result(name, &job) else { return Ok(known) };
+        let Some(mut stored) = result(service, name, &job) else { return Ok(known) };
         if service.restore.is_none() {
             stored = without_other_resources(cluster, stored).await;
         }
@@ -109,9 +108,8 @@ impl Search {
 }
 
 fn build(service: &Service, name: &str, store: &Store) -> Job {
-    // In the service's own store, a successor takes the place of the service that the spec names.
     let named_service = service.restore.as_ref().and_then(|restore| restore.service_id.as_deref());
-    let task = Task::Search { store, service: named_service.filter(|_| !is_from_own_store(service)) };
+    let task = Task::Search { store, service: named_service };
     job::build(service, name.to_owned(), service.owner.clone(), &task, Some(LEFT_JOB_SECONDS))
 }
 
@@ -131,13 +129,19 @@ fn unreadable(reason: Reason, message: String) -> Stored {
 }
 
 /// Returns what the Job has found so far, or `None` while it runs.
-pub fn result(name: &str, job: &Found) -> Option<Stored> {
+pub fn result(service: &Service, name: &str, job: &Found) -> Option<Stored> {
+    // An image before 0.1.4 ignores the directories of sites, which is where a site's restore must look.
+    let of_earlier_image = |stored: Stored| {
+        let message = "the image cannot find the backups of sites; upgrade spec.image to 0.1.4 or later";
+        if service.restore.is_some() { unreadable(Reason::StoreDamaged, message.to_owned()) } else { stored }
+    };
     let cause = match &job.progress {
         Progress::Running => return None,
-        Progress::Succeeded(report) => return Some(read_report(report)),
-        // An image before 0.1.4 fails on a directory that the first backup has yet to create.
+        Progress::Succeeded(report) if report["own"].is_array() => return Some(read_summary(report)),
+        Progress::Succeeded(report) => return Some(of_earlier_image(read_listing(report))),
+        // Such an image also fails on a directory that the first backup has yet to create.
         Progress::Failed(error) if error.contains("failed to open the directory") && error.contains("(os error 2)") => {
-            return Some(Stored::Nothing);
+            return Some(of_earlier_image(Stored::Nothing));
         }
         Progress::Unreported => job::UNREPORTED,
         Progress::Failed(cause) | Progress::Retrying(cause) | Progress::Stuck { cause, .. } => cause,
@@ -146,16 +150,20 @@ pub fn result(name: &str, job: &Found) -> Option<Stored> {
 }
 
 /// Reads the summary that `lockstep backup list` writes before a founding.
-fn read_report(report: &Value) -> Stored {
-    let entries = |field: &str| report[field].as_array().into_iter().flatten();
-    if report["own"].is_array() {
-        let Some(newest_millis) = report["newestMillis"].as_u64() else { return Stored::Nothing };
-        let own = entries("own").filter_map(|id| ServiceId::parse(id.as_str()?)).collect();
-        return Stored::Backups(Backups { newest_millis, own, is_succession: entries("succession").count() > 0 });
-    }
+fn read_summary(report: &Value) -> Stored {
+    let Some(newest_millis) = report["newestMillis"].as_u64() else { return Stored::Nothing };
+    let own = entries(report, "own").filter_map(|id| ServiceId::parse(id.as_str()?)).collect();
+    let is_succession = entries(report, "succession").next().is_some();
+    Stored::Backups(Backups { newest_millis, own, is_succession })
+}
 
-    // An image before 0.1.4 lists the store as usual, and may have to shorten its lists.
-    let listed = entries("archives").chain(entries("backups"));
+fn entries<'a>(report: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
+    report[field].as_array().into_iter().flatten()
+}
+
+/// Reads the usual listing, which an image before 0.1.4 writes instead. Its lists may have been shortened.
+fn read_listing(report: &Value) -> Stored {
+    let listed = entries(report, "archives").chain(entries(report, "backups"));
     let mut own: Vec<ServiceId> = listed.filter_map(|entry| ServiceId::parse(entry["service"].as_str()?)).collect();
     own.dedup();
     if own.is_empty() {

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use lockstep_client::tls::Certificates;
 use lockstep_client::{AdminClient, AdminError, Code, Routes, SiteStatement};
+use serde_json::json;
 
+use super::gitops::CLAIM;
 use super::sites::with_scopes;
 use crate::cluster::{number, text};
 use crate::reader::Reader;
@@ -140,12 +142,10 @@ impl Organisations {
 
     /// All sites lose their volumes, and the council restores the service without an admin key.
     async fn restore(&mut self) -> Result {
-        let mut endpoints = Vec::new();
-        for site in &self.all {
-            endpoints.push(format!("{}:7400", site.pods().await?.remove(0).ip));
-        }
+        self.back_up_at_one_site().await?;
         // The CLI's tests compare stores that were written independently. Here, copies stand in for them.
-        let options = format!("--endpoints {} --tls d-admin --credentials d-key", endpoints.join(","));
+        let own_replica = self.all[3].pods().await?.remove(0).ip;
+        let options = format!("--endpoints {own_replica}:7400 --trust-endpoints --tls d-admin --credentials d-key");
         self.reader.run(&format!("lockstep backup create --store a-store {options}")).await?;
         self.reader.run("for site in b c d; do cp -r a-store $site-store; done").await?;
 
@@ -164,6 +164,20 @@ impl Organisations {
         let value = self.reader.run("kubectl lockstep --context c kv get owner").await?;
         ensure!(value.trim() == "bob", "the restored service has {value}");
         self.fails("kubectl lockstep --context d key add intruder", REFUSAL).await
+    }
+
+    /// Has the operator of site b take a backup and keep an archive, with no rights at the other sites.
+    async fn back_up_at_one_site(&mut self) -> Result {
+        self.all[1].scope.apply(CLAIM).await?;
+        let backup = json!({"store": {"volume": {"claimName": "backups"}}, "schedule": "@monthly", "archive": true});
+        let patch = json!({"spec": {"backup": backup}}).to_string();
+        self.all[1].scope.kubectl(&["patch", "rsvc/ledger", "--type=merge", "--patch", &patch]).await?;
+        wait::polling_every(POLL, "a backup and a current archive", 2 * WITHIN, async || {
+            let status = self.all[1].resource().await?["status"]["backup"].take();
+            ensure!(status["archive"]["archivedUntil"].is_string(), "the backups are {status}");
+            Ok(())
+        })
+        .await
     }
 
     async fn fails(&mut self, command: &str, cause: &str) -> Result {

@@ -177,7 +177,7 @@ impl<'a, S: Service> Keeper<'a, S> {
             }
         }
         starts.sort_by_key(|(position, _)| position.block.height);
-        let start = starts.into_iter().nth(survey.configuration.liars_max());
+        let start = starts.into_iter().nth(survey.witnesses().liars_max);
         let (position, first) = start.ok_or_else(|| survey.failure("the oldest block", &[]))?;
 
         (self.run.observe)(ArchiveEvent::ChainGap(after));

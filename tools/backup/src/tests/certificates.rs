@@ -6,6 +6,7 @@ use lockstep_types::block::encode_body;
 use lockstep_types::{Block, BlockHeader, Epoch, View};
 
 use super::*;
+use crate::service::Witnesses;
 use crate::tail::{Next, Page, Position, choose};
 
 fn key(number: u8) -> SecretKey {
@@ -71,7 +72,7 @@ fn page(count: usize, signers: &[u8], base: u64, head: u64) -> Page {
 /// Describes what follows from these responses. If there are fewer than four, the others never arrive.
 fn outcome(pages: impl IntoIterator<Item = Page>) -> String {
     let responses = stream::iter(pages).map(Ok).chain(stream::pending()).take(4);
-    match choose(responses, &start().configuration, &mut start()).now_or_never() {
+    match choose(responses, Witnesses::of(&start().configuration), &mut start()).now_or_never() {
         Some(Ok(Next::Blocks(blocks, has_more))) => format!("{} blocks, more: {has_more}", blocks.len()),
         Some(Ok(Next::End)) => "end".to_owned(),
         Some(Ok(Next::Gap)) => "gap".to_owned(),

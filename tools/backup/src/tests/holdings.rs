@@ -4,7 +4,7 @@ use object_store::memory::InMemory;
 
 use super::replay::{archive, back_up, blocks};
 use super::*;
-use crate::format::CHUNKS;
+use crate::format::{BACKUPS, CHUNKS};
 use crate::{Holdings, Lineage, Point, Unselected};
 
 const UNRELATED: ServiceId = ServiceId::from_bytes([8; 16]);
@@ -26,6 +26,13 @@ async fn restore(root: &Store, point: Point, allow_incomplete: bool) -> Result<(
     let selected = Holdings::read(root, None).await?.select(None).expect("one service");
     let rebuilt = selected.rebuild(None, point, allow_incomplete, &Progress::default()).await?;
     Ok((rebuilt.loaded.state.applied().get(), rebuilt.missing.is_none()))
+}
+
+fn of_another_service(height: u64) -> Backup {
+    let mut other = backup("other", height, "a");
+    other.genesis.service = UNRELATED;
+    other.manifest.service = UNRELATED;
+    other
 }
 
 async fn lose_chunks(directory: &Store) {
@@ -82,11 +89,8 @@ async fn name_that_two_sites_use_for_different_states_is_refused() {
 
 #[tokio::test]
 async fn directory_of_another_service_counts_only_if_that_is_named_or_a_successor() {
-    let (root, _) = store_with([1, 0, 0]).await;
-    let mut other = backup("other", 5, "a");
-    other.genesis.service = UNRELATED;
-    other.manifest.service = UNRELATED;
-    write(&root.below("orders"), &other).await.unwrap();
+    let (root, _) = store_with([6, 0, 0]).await;
+    write(&root.below("orders"), &of_another_service(5)).await.unwrap();
 
     let related = async |lineage: Lineage, origin| {
         let mut holdings = Holdings::read(&root, None).await.unwrap();
@@ -98,4 +102,30 @@ async fn directory_of_another_service_counts_only_if_that_is_named_or_a_successo
     root.below("orders").record_successor(SERVICE, UNRELATED).await.unwrap();
     let lineage = Holdings::read(&root, None).await.unwrap().lineage().await.unwrap();
     assert_eq!(related(lineage, None).await, [SERVICE, UNRELATED]);
+}
+
+#[tokio::test]
+async fn later_service_of_a_site_may_be_a_recovery_so_the_earlier_one_is_not_taken_for_the_newest() {
+    for (machine, expected) in [("KeyValue", Some(Unselected::Services(vec![SERVICE, UNRELATED]))), ("Etcd", None)] {
+        let (root, [_, site, _]) = store_with([1, 2, 0]).await;
+        let mut recovered = of_another_service(3);
+        recovered.genesis.machine = machine.to_owned();
+        write(&site, &recovered).await.unwrap();
+
+        let mut holdings = Holdings::read(&root, None).await.unwrap();
+        holdings.retain_related(&Lineage::default(), None);
+        assert_eq!(holdings.select(None).err(), expected);
+    }
+}
+
+#[tokio::test]
+async fn lost_record_of_the_newest_backup_shows_without_reading_any_chunk() {
+    let (root, [_, first, second]) = store_with([0, 1, 0]).await;
+    let has_lost_newest = async || Holdings::read(&root, None).await.unwrap().has_lost_newest(SERVICE);
+    write(&first, &backup("newest", 5, "a")).await.unwrap();
+    assert!(!has_lost_newest().await);
+    first.folder(SERVICE, BACKUPS).delete(&["newest".to_owned()]).await.unwrap();
+    assert!(has_lost_newest().await);
+    write(&second, &backup("later", 6, "a")).await.unwrap();
+    assert!(!has_lost_newest().await);
 }

@@ -297,6 +297,18 @@ fn service_moves_only_once_the_old_site_leaves() {
 }
 
 #[test]
+fn move_is_called_off_by_having_the_new_site_leave() {
+    let mut search = Search::new();
+    let mut world = running(&mut search, &[3, 3]);
+    let voters = world.configuration().voters().clone();
+    world.sites[1].next_spec.is_leaving = true;
+    let called_off = search.settle(world);
+    assert_eq!(*called_off.configuration().voters(), voters);
+    assert!(called_off.configuration().standbys().is_empty(), "{called_off:?}");
+    assert_eq!(search.reconcile(&called_off, 1).1, Some(Decision::Wait(Wait::Left)));
+}
+
+#[test]
 fn service_moves_to_a_smaller_site_whichever_voter_leads() {
     let mut search = Search::new();
     for replicas in [[3, 1], [1, 1]] {

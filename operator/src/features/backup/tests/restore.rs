@@ -220,10 +220,36 @@ fn loss_is_accepted_only_by_the_field_and_stays_in_the_status() {
     assert_eq!(result(json!({"complete": false, "missing": "a gap"})), (Some(false), Some("a gap".into())));
     assert_eq!(result(json!({"complete": true, "warning": "newer"})), (Some(true), Some("newer".into())));
     assert!(matches!(result(json!({})), (None, Some(doubt)) if doubt.contains("stops at a gap")));
+
+    let mut of_older_site = found(&service, Progress::Succeeded(json!({"complete": true})));
+    of_older_site
+        .metadata
+        .annotations
+        .get_or_insert_default()
+        .insert("lockstep.dev/instead-of-site".into(), "b".into());
+    assert_eq!(plan(&service, &observed(&service, 1), Some(&of_older_site)).0.status.complete, Some(false));
 }
 
 #[test]
 fn versions_are_raised_only_on_request() {
     let raises = |spec| json!(started(&with(spec))).to_string().contains("--raise-versions");
     assert_eq!(["restore: {S3}", "restore: {S3, raiseVersions: 1000}"].map(raises), [false, true]);
+}
+
+#[test]
+fn byzantine_manifest_restores_with_its_admin_key_or_waits_for_a_council() {
+    let byzantine = |field| Service { fault_model: FaultModel::Byzantine, ..with(field) };
+    let from_store = json!(started(&byzantine("backup: {S3}\n  restore: {S3}"))).to_string();
+    assert!(from_store.contains("--credentials") && from_store.contains("LOCKSTEP_FOLLOW_SUCCESSORS"), "{from_store}");
+
+    // The field leaves the running service alone, also if it replaces a restore that has completed.
+    let mut manual = byzantine("backup: {S3}\n  restore: {manual: true}");
+    let (report, change) = plan(&manual, &observed(&with(""), 0), None);
+    assert!(!report.is_unsatisfied && !report.is_unfinished() && change.is_none());
+    assert_eq!(plan(&manual, &observed(&manual, 0), None).1, None);
+    assert!(awaits(&manual, None));
+
+    let restored = with(RESTORE);
+    manual.status = status(&restored, &plan(&restored, &observed(&restored, 1), None).0);
+    assert!(!plan(&manual, &observed(&manual, 1), None).0.is_unsatisfied);
 }

@@ -87,7 +87,8 @@ async fn search_is_repeated_after_a_while_or_for_another_store_and_removed_after
 
 #[test]
 fn results_of_earlier_images_and_failures_are_never_taken_for_an_empty_store() {
-    let of = |progress| result("job", &Found { metadata: Default::default(), age: Duration::ZERO, progress });
+    let found = |progress| Found { metadata: Default::default(), age: Duration::ZERO, progress };
+    let of = |progress| result(&with("backup: {S3}"), "job", &found(progress));
     let missing = "failed to open the directory /volume/kv: No such file or directory (os error 2)";
     assert_eq!(of(Progress::Running), None);
     assert_eq!(of(Progress::Failed(missing.into())), Some(Stored::Nothing));
@@ -102,6 +103,12 @@ fn results_of_earlier_images_and_failures_are_never_taken_for_an_empty_store() {
         Progress::Retrying("no route".into()),
     ] {
         assert!(matches!(of(progress.clone()), Some(Stored::Unreadable(_))), "{progress:?}");
+    }
+
+    // The backups of sites may lie in directories that such an image has not listed.
+    for progress in [Progress::Failed(missing.into()), Progress::Succeeded(json!({"backups": []}))] {
+        let before_restore = result(&with("backup: {S3}\n  restore: {S3}"), "job", &found(progress));
+        assert!(matches!(before_restore, Some(Stored::Unreadable(_))), "{before_restore:?}");
     }
 }
 
@@ -122,11 +129,9 @@ fn store_above_the_directory_of_a_site_is_its_own() {
 
 #[test]
 fn second_restore_takes_the_successor_although_this_store_has_no_record_of_the_first() {
-    let unrelated = "03".repeat(16);
     for (named, is_succession, expected) in [
         (None, true, Some(OLD.to_string())),
-        (Some(OLDER.to_string()), true, Some(OLD.to_string())),
-        (Some(unrelated.clone()), true, Some(unrelated)),
+        (Some(OLDER.to_string()), true, Some(OLDER.to_string())),
         (None, false, None),
     ] {
         let mut service = with("backup: {S3}\n  restore: {S3}");

@@ -131,7 +131,17 @@ pub(super) struct CreateArgs {
     #[arg(long, value_name = "NAME")]
     pub name: Option<Name>,
     #[command(flatten)]
+    pub trust: TrustOptions,
+    #[command(flatten)]
     pub connection: Connection,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct TrustOptions {
+    /// Read only from the replicas in --endpoints, without having others confirm their data. An organisation needs this
+    /// for its own replica, because it is not the admin of the others.
+    #[arg(long, env = "LOCKSTEP_TRUST_ENDPOINTS")]
+    pub trust_endpoints: bool,
 }
 
 #[derive(Debug, Args)]
@@ -216,6 +226,8 @@ pub(super) struct ArchiveArgs {
     /// Also keep the certified chain of a Byzantine service from its genesis, for `chain verify --store`.
     #[arg(long)]
     pub chain: bool,
+    #[command(flatten)]
+    pub trust: TrustOptions,
     #[command(flatten)]
     pub loss: LossOptions,
     #[command(flatten)]

@@ -110,11 +110,17 @@ fn explain(store: &Store, name: Option<&Name>, unselected: Unselected) -> CliErr
 pub(super) async fn before_founding(args: &ListArgs, resource: &str) -> Result<Printed, CliError> {
     let mut lifetimes = Vec::new();
     let mut catalogs = Vec::new();
+    let mut newest_millis = None;
     // The first backup creates the directory.
     if !args.store.is_missing_directory() {
         let holdings = Holdings::read(&args.store.open()?, args.stored_service).await?;
         lifetimes = holdings.lifetimes();
         catalogs = holdings.catalogs();
+        // A lost state has no time, and may be newer than all of another site's. This site's restore then goes first,
+        // and fails unless the user accepts a loss.
+        newest_millis = lifetimes
+            .last()
+            .map(|newest| if holdings.has_lost_newest(newest.service) { u64::MAX } else { newest.until.as_millis() });
     }
 
     let newest_first = lifetimes.iter().rev().map(|lifetime| lifetime.service);
@@ -122,7 +128,7 @@ pub(super) async fn before_founding(args: &ListArgs, resource: &str) -> Result<P
     let own: Vec<String> = own.take(SUMMARY_SERVICES_MAX).map(|service| service.to_string()).collect();
     let is_succession = own.len() == lifetimes.len() && follow_each_other(&lifetimes);
     let value = json!({
-        "newestMillis": lifetimes.last().map(|lifetime| lifetime.until.as_millis()),
+        "newestMillis": newest_millis,
         "own": own,
         "succession": if is_succession { &own[..] } else { &[] },
     });

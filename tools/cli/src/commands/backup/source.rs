@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use lockstep_backup::{BackupError, Service, Survey};
+use lockstep_client::{AdminClient, ReplicaStatus};
 use lockstep_types::{Genesis, Height};
 use tokio::time::timeout;
 
@@ -15,11 +16,13 @@ use crate::view::{self, Row, agreement};
 pub struct Source {
     options: ServiceOptions,
     token: String,
+    /// True if the replicas at the endpoints are the caller's own, and the only ones to read from.
+    pub trusts_endpoints: bool,
 }
 
 impl Source {
     pub fn new(options: &ServiceOptions, token: &TokenOptions) -> Result<Self, CliError> {
-        Ok(Source { token: token.token()?, options: options.clone() })
+        Ok(Source { token: token.token()?, options: options.clone(), trusts_endpoints: false })
     }
 
     async fn find_voters(&self) -> Result<Survey, CliError> {
@@ -40,12 +43,29 @@ impl Source {
             voters.push((client, status));
         }
         let epochs = known_epochs(&self.options, &genesis);
-        let survey = Survey::new(genesis, configuration, voters).with_epochs(epochs).with_times(&times);
+        let mut survey = Survey::new(genesis, configuration, voters).with_epochs(epochs).with_times(&times);
+        if self.trusts_endpoints {
+            survey = survey.with_own_replicas(self.find_own_replicas().await?);
+        }
 
         let Some(admin) = admin else { return Ok(survey) };
         // A service that commits nothing still has blocks to read.
         let proven_height = timeout(STATUS_TIMEOUT, admin.height()).await.ok().and_then(Result::ok);
         Ok(survey.with_proven_height(proven_height))
+    }
+
+    /// Returns the replicas at the endpoints that respond. The survey cannot tell them, because it also follows the
+    /// addresses of the other members, and one of those may pose as ours.
+    async fn find_own_replicas(&self) -> Result<Vec<(AdminClient, ReplicaStatus)>, CliError> {
+        let (addresses, _) = survey::resolve(&self.options).await?;
+        let mut replicas = Vec::new();
+        for address in addresses {
+            let client = self.options.admin(&address, Some(&self.token)).map_err(CliError::failed)?;
+            if let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, client.status()).await {
+                replicas.push((client, status));
+            }
+        }
+        Ok(replicas)
     }
 
     async fn commit_snapshot_point(&self) -> Result<Height, CliError> {

@@ -18,7 +18,8 @@ use crate::signals::Signals;
 use crate::text::one_line;
 
 pub(super) async fn create(args: CreateArgs) -> Result<Printed, CliError> {
-    let source = Source::new(&args.connection.options, &args.connection.token)?;
+    let mut source = Source::new(&args.connection.options, &args.connection.token)?;
+    source.trusts_endpoints = args.trust.trust_endpoints;
     let store = args.store.open_or_create()?;
     let created = lockstep_backup::create(&store, &source, args.name, &show_progress()).await?;
 
@@ -47,7 +48,8 @@ pub(super) async fn create(args: CreateArgs) -> Result<Printed, CliError> {
 }
 
 pub(super) async fn archive(args: ArchiveArgs) -> Result<Printed, CliError> {
-    let source = Source::new(&args.connection.options, &args.connection.token)?;
+    let mut source = Source::new(&args.connection.options, &args.connection.token)?;
+    source.trusts_endpoints = args.trust.trust_endpoints;
     let store = args.store.open_or_create()?;
     let mut signals = Signals::new()?;
     let spinner = progress::spinner("archiving");

@@ -169,6 +169,19 @@ async fn last_site_becomes_a_valid_service_in_one_cluster() {
 }
 
 #[tokio::test]
+async fn moved_service_is_recovered_at_its_only_site() {
+    let mut site = Site::new(&[EQUAL]);
+    let member =
+        |pod: usize| json!({"pod": format!("kv-{pod}"), "slot": pod + 1, "replicaId": replica_id(pod).to_string()});
+    let mut resource = json!(site.resource);
+    resource["spec"]["replicas"] = 3.into();
+    resource["spec"]["site"]["sites"][0]["addresses"] = json!(["a0", "a1", "a2"]);
+    resource["status"]["members"] = (0..3).map(member).collect();
+    site.resource = serde_json::from_value(resource).unwrap();
+    site.expect("--yes", "recovered").await;
+}
+
+#[tokio::test]
 async fn live_service_is_never_recovered() {
     for (answers, expected) in [
         ([Ready, Ready, Ready], "a replica at site b is ready"),
