@@ -45,12 +45,13 @@ pub(crate) async fn take(service: &impl Service, mut survey: Survey) -> Result<H
         surveyed_at = Instant::now();
         skipped.extend(may_have_skipped(&before, &survey, height));
 
+        if let Some(own_replicas) = &survey.own_replicas
+            && own_replicas.iter().any(|(_, status)| status.snapshots.agreed >= Some(height))
+        {
+            return Ok(height);
+        }
         let agreed = || survey.voters.iter().filter(|(_, status)| status.snapshots.agreed >= Some(height));
-        let has_source = survey
-            .own_replicas
-            .as_ref()
-            .is_none_or(|replicas| replicas.iter().any(|(_, status)| status.snapshots.agreed >= Some(height)));
-        if survey.is_enough(agreed().count()) && has_source {
+        if survey.own_replicas.is_none() && survey.is_enough(agreed().count()) {
             // The leader has the most other work, so the followers get a moment to become able to serve the snapshot.
             let followers = agreed().filter(|(_, status)| status.role != Role::Leader).count();
             let all_have_agreed = agreed().count() == survey.voters.len();

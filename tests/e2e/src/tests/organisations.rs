@@ -144,9 +144,7 @@ impl Organisations {
     async fn restore(&mut self) -> Result {
         self.back_up_at_one_site().await?;
         // The CLI's tests compare stores that were written independently. Here, copies stand in for them.
-        let own_replica = self.all[3].pods().await?.remove(0).ip;
-        let options = format!("--endpoints {own_replica}:7400 --trust-endpoints --tls d-admin --credentials d-key");
-        self.reader.run(&format!("lockstep backup create --store a-store {options}")).await?;
+        self.reader.follow(GUIDE, "## Back up your site").await?;
         self.reader.run("for site in b c d; do cp -r a-store $site-store; done").await?;
 
         for heading in ["## Start new replicas", "## Seat the council"] {
@@ -163,7 +161,7 @@ impl Organisations {
         }
         let value = self.reader.run("kubectl lockstep --context c kv get owner").await?;
         ensure!(value.trim() == "bob", "the restored service has {value}");
-        self.fails("kubectl lockstep --context d key add intruder", REFUSAL).await
+        self.fails("kubectl lockstep --context d key revoke $(cat a.operator)", REFUSAL).await
     }
 
     /// Has the operator of site b take a backup and keep an archive, with no rights at the other sites.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use lockstep_backup::{BackupError, Service, Survey};
 use lockstep_client::{AdminClient, ReplicaStatus};
-use lockstep_types::{Genesis, Height};
+use lockstep_types::{Genesis, Height, ServiceId};
 use tokio::time::timeout;
 
 use crate::CliError;
@@ -43,15 +43,34 @@ impl Source {
             voters.push((client, status));
         }
         let epochs = known_epochs(&self.options, &genesis);
-        let mut survey = Survey::new(genesis, configuration, voters).with_epochs(epochs).with_times(&times);
-        if self.trusts_endpoints {
-            survey = survey.with_own_replicas(self.find_own_replicas().await?);
-        }
+        let survey = Survey::new(genesis, configuration, voters).with_epochs(epochs).with_times(&times);
 
         let Some(admin) = admin else { return Ok(survey) };
         // A service that commits nothing still has blocks to read.
         let proven_height = timeout(STATUS_TIMEOUT, admin.height()).await.ok().and_then(Result::ok);
         Ok(survey.with_proven_height(proven_height))
+    }
+
+    /// Surveys the service for a caller that trusts the endpoints. The other voters only show how current an archive
+    /// is, so a backup can do without them, as it must through the kubectl plugin.
+    async fn find_with_own_replicas(&self) -> Result<Survey, CliError> {
+        let own_replicas = self.find_own_replicas().await?;
+        let survey = match self.find_voters().await {
+            Err(shortage @ CliError::Failed(_)) => self.survey_of(&own_replicas).ok_or(shortage)?,
+            surveyed => surveyed?,
+        };
+        Ok(survey.with_own_replicas(own_replicas))
+    }
+
+    /// Returns the survey in which only these replicas have responded, if one of them runs the expected service.
+    fn survey_of(&self, replicas: &[(AdminClient, ReplicaStatus)]) -> Option<Survey> {
+        let expected = expected_service(&self.options);
+        let mut statuses = replicas.iter().map(|(_, status)| status);
+        let status = statuses.find(|status| status.is_ready() && (expected.is_none() || status.service == expected))?;
+        let genesis = status.genesis.clone()?;
+        let configuration = status.membership.as_ref()?.configuration.clone();
+        let epochs = known_epochs(&self.options, &genesis);
+        Some(Survey::new(genesis, configuration, replicas.to_vec()).with_epochs(epochs))
     }
 
     /// Returns the replicas at the endpoints that respond. The survey cannot tell them, because it also follows the
@@ -78,7 +97,8 @@ impl Source {
 
 impl Service for Source {
     async fn survey(&self) -> Result<Survey, BackupError> {
-        self.find_voters().await.map_err(convert)
+        let survey = if self.trusts_endpoints { self.find_with_own_replicas().await } else { self.find_voters().await };
+        survey.map_err(convert)
     }
 
     async fn request_snapshot(&self) -> Result<Height, BackupError> {
@@ -101,8 +121,7 @@ pub fn select(options: &ServiceOptions, mut rows: Vec<Row>) -> Result<(Vec<Row>,
     view::check_reachable(&rows, &options.endpoints())?;
     view::check_any_service_id(&rows, options.service_id)?;
 
-    let expected = options.credentials.as_ref().map(|credentials| credentials.genesis().service).or(options.service_id);
-    if let Some(expected) = expected {
+    if let Some(expected) = expected_service(options) {
         rows.retain(|row| row.status().and_then(|status| status.service) == Some(expected));
     }
     let unknown = || CliError::failed("too few replicas report the service's genesis; run `lockstep why` for details");
@@ -118,6 +137,10 @@ pub fn select(options: &ServiceOptions, mut rows: Vec<Row>) -> Result<(Vec<Row>,
     }
     let genesis = genesis.clone();
     Ok((rows, genesis))
+}
+
+fn expected_service(options: &ServiceOptions) -> Option<ServiceId> {
+    options.credentials.as_ref().map(|credentials| credentials.genesis().service).or(options.service_id)
 }
 
 fn convert(error: CliError) -> BackupError {
