@@ -148,8 +148,8 @@ fn refuse(reason: Reason, message: String) -> Option<Decision> {
 
 fn has_backups(finding: &str) -> String {
     format!(
-        "{finding}, so no empty service starts; to restore them, set spec.restore.store to the store of spec.backup; to \
-         start empty, give spec.backup.store another prefix or path"
+        "{finding}, so no empty service starts; to restore them, set spec.restore.store to the store of spec.backup; \
+         to start empty, give spec.backup.store another prefix or path"
     )
 }
 

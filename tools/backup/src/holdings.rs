@@ -133,8 +133,8 @@ impl Holdings {
         }
         let mut related: BTreeSet<ServiceId> = founders.into_iter().flat_map(|id| lineage.family(id)).collect();
 
-        // A recovery from volumes leaves no record. So a service with the same machine that began after one of these had
-        // ended stays too, and the user must choose between them.
+        // A recovery from volumes leaves no record. So a service with the same machine that began after one of these
+        // had ended stays too, and the user must choose between them.
         let lifetimes = self.lifetimes();
         let (known, others): (Vec<&Lifetime>, Vec<&Lifetime>) =
             lifetimes.iter().partition(|lifetime| related.contains(&lifetime.service));

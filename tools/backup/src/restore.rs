@@ -427,7 +427,8 @@ impl Importer {
             }
             Err(RestoreError::Refused(ImportRefusal::Malformed)) if skips => Err(RestoreError::CannotSkip),
             Err(RestoreError::Refused(refusal @ ImportRefusal::OtherImport)) if skips => {
-                let advice = "to continue, repeat the first command's options, or pass --keep-revisions to a restore that 0.1.1 began";
+                let advice = "to continue, repeat the first command's options, or pass --keep-revisions to a restore \
+                              that 0.1.1 began";
                 Err(RestoreError::Call(format!("{refusal}; {advice}")))
             }
             begun => begun,

@@ -321,8 +321,10 @@ fn import(service: &Service, observed: &Observed, restore: &Restore, job: Option
     let desired = job::build(service, name.clone(), service.owner.clone(), &Task::Restore(restore), None);
     let pending = |message: &str| Report::new(RestorePhase::Pending, Some(message.to_owned()));
     let Some(job) = job else {
-        // A site that is still catching up does not know yet whether its service has data.
-        let is_ready = |genesis| observed.all_are_ready(genesis) && observed.ready_here(genesis) > 0;
+        // A site that is still catching up does not know yet whether its service has data. A standby is enough to
+        // know it, and may be all that a site has while another is missing from the sum of the voters.
+        let has_caught_up = observed.replicas().any(|(_, replica)| replica.caught_up);
+        let is_ready = |genesis| observed.all_are_ready(genesis) && (observed.ready_here(genesis) > 0 || has_caught_up);
         if !service.recorded.as_ref().is_some_and(is_ready) {
             return (pending("waiting until all replicas are ready"), None);
         }

@@ -25,7 +25,7 @@ use crate::model::problem::Problem;
 use crate::model::stored::{Backups, Stored};
 use crate::model::validate::Service;
 
-/// The age at which a search is repeated if its result holds the service up, because the user may have changed the store.
+/// The age at which a search is repeated if its result holds the service up. The user may have changed the store.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 /// The time after which Kubernetes deletes a Job that was left behind.
 const LEFT_JOB_SECONDS: i32 = 600;

@@ -291,7 +291,7 @@ pub const TESTS: &[Test] = &[
     },
     Test {
         name: "sites-restore",
-        description: "three sites lose all but their backups, twice, and their manifests restore the newest state",
+        description: "three sites lose all but their backups, repeatedly, and their manifests restore the newest state",
         suite: Suite::Long,
         concurrent: true,
         run: |scope, _| Box::pin(sites::run(scope, sites::Scenario::Restore)),

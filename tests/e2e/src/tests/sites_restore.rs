@@ -1,5 +1,6 @@
-//! Three sites lose everything but their backups, twice, and return from their manifests as docs/operations/sites.md
-//! describes. Each site has a backup volume of its own, and the newest backup is never at the founder.
+//! Three sites lose everything but their backups, three times, and return from their manifests as
+//! docs/operations/sites.md describes. Each site has a backup volume of its own, and the newest backup is never at the
+//! founder.
 
 use std::time::Duration;
 
@@ -53,7 +54,23 @@ impl Sites {
             })
             .await?;
         }
-        self.until_whole(&[0, 1, 2]).await
+        self.until_whole(&[0, 1, 2]).await?;
+        self.restore_without_site_c().await
+    }
+
+    /// Two sites make no valid sum of voters, so b stays a standby. It restores its newer backup all the same.
+    async fn restore_without_site_c(&mut self) -> Result {
+        self.reader.run("kubectl lockstep --context a kv put last write").await?;
+        back_up(&self.all[1].scope, "before-the-last-loss").await?;
+        let written = contents(&self.all[0]).await?;
+        self.lose_everything().await?;
+        self.reader.run("lockstep sites kv.yaml --site a=kv.a.example --site b=kv.b.example").await?;
+        self.apply("a b").await?;
+        let completed = "--for=jsonpath={.status.restore.phase}=Completed";
+        self.all[0].scope.kubectl(&["wait", completed, "rsvc/kv", "--timeout=3m"]).await?;
+        let restored = contents(&self.all[0]).await?;
+        ensure!(restored == written, "two sites have restored {restored}, not {written}");
+        Ok(())
     }
 
     /// Has the other sites back up under a load that verifies its writes, and `newest_site` after its end.

@@ -209,7 +209,7 @@ impl User {
         while !self.converging.contains(&model) {
             assert!(path.len() < 200, "{start:?}: the advice leads in a circle");
             path.push(model.clone());
-            // A change of the leader is no progress.
+            // A change of the leader does not count as progress.
             let is_progress =
                 |next: &Model| model.leader.is_none() || next.leader.is_none() || next.leader == model.leader;
             if let Some(recovered) = model.recoveries().into_iter().find(is_progress) {

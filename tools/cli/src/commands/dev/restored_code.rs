@@ -33,7 +33,7 @@ impl RestoredCode {
     }
 
     /// Returns the restored code, if the `wanted` code differs from it and is the one that the resource has named since
-    /// the restore. Otherwise it ends the record for good.
+    /// the restore. Otherwise it ends the record permanently.
     pub fn compare(&self, wanted: CodeId, active: Option<CodeId>) -> Result<Option<CodeId>, CliError> {
         let Some(record) = self.read()? else { return Ok(None) };
         let wanted_hash = wanted.to_string();
