@@ -150,7 +150,9 @@ fn adopt(service: &Service, observed: &Observed, retained: &BTreeMap<usize, &Rep
     let replicas = retained.values().copied().chain(observed.sites.replicas.values());
     let reported: Vec<&Genesis> = replicas.filter_map(|replica| replica.genesis.as_ref()).collect();
     let Some(genesis) = reported.first().copied().cloned() else {
-        if service.site.is_some() {
+        let may_be_elsewhere =
+            observed.sites.service().is_some() || sites::until_others_are_empty(service, observed).is_some();
+        if may_be_elsewhere {
             return Decision::Wait(Wait::Sites(format!("waiting for a replica of service {wanted} at any site")));
         }
         return Decision::Refuse(Refusal::AdoptsNothing { wanted });

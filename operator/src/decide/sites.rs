@@ -263,6 +263,20 @@ pub(super) fn before_founding(service: &Service, observed: &Observed) -> Option<
         return Some(Wait::Sites("waiting until the local replicas show the list of sites".to_owned()));
     }
 
+    if let Some(wait) = until_others_are_empty(service, observed) {
+        return Some(wait);
+    }
+
+    let is_only_site = site.sites.len() == 1;
+    if is_only_site {
+        return None;
+    }
+    wait_until_reached(service, observed, None)
+}
+
+/// Returns a wait unless every other site has shown that it has no service and no data.
+pub(super) fn until_others_are_empty(service: &Service, observed: &Observed) -> Option<Wait> {
+    let site = service.site.as_ref()?;
     for (ListedSite { name, addresses }, key) in site.others() {
         let statements: Vec<_> = observed.sites.stated(key).collect();
         if statements.iter().any(|statement| !statement.service.is_empty()) {
@@ -279,12 +293,7 @@ pub(super) fn before_founding(service: &Service, observed: &Observed) -> Option<
             return Some(Wait::Sites(format!("waiting until site {name} shows at {at} that it has no data, {why}")));
         }
     }
-
-    let is_only_site = site.sites.len() == 1;
-    if is_only_site {
-        return None;
-    }
-    wait_until_reached(service, observed, None)
+    None
 }
 
 /// Returns the reason why a resource must not take the genesis from another site's replica yet. That replica may be the

@@ -149,7 +149,7 @@ fn refuse(reason: Reason, message: String) -> Option<Decision> {
 fn has_backups(finding: &str) -> String {
     format!(
         "{finding}, so no empty service starts; to restore them, set spec.restore.store to the store of spec.backup; \
-         to start empty, give spec.backup.store another prefix or path"
+         to start empty, give spec.backup.store another prefix or path; spec.restore.keepCode keeps the restored code"
     )
 }
 
@@ -177,6 +177,13 @@ pub fn starts_empty(service: &Service, observed: &Observed, stored: &Stored) -> 
     let allows = |source: &Source| *source == Source::Nothing || (has_decided && *source == Source::Unknown);
     let has_found_nothing = *stored == Stored::Nothing && may_be_new(service, observed);
     (has_decided || has_found_nothing) && sources.iter().all(allows)
+}
+
+/// Returns the other sites that have found no backups. A new volume in place of a lost one looks the same.
+pub fn sites_without_backups<'a>(service: &'a Service, observed: &Observed) -> Vec<&'a str> {
+    let is_empty = |offer: &Offer| offer.awaits_restore && offer.source == Source::Nothing;
+    let offers = other_offers(service, observed).into_iter();
+    offers.filter(|(_, offer)| offer.as_ref().is_some_and(is_empty)).map(|(name, _)| name).collect()
 }
 
 /// Whether a site may start its restore Job.

@@ -3,7 +3,7 @@
 use lockstep_api::resource::RestorePhase;
 
 use super::*;
-use crate::decide::stored::{Turn, offer, starts_empty, store_to_search, turn_to_restore};
+use crate::decide::stored::{Turn, offer, sites_without_backups, starts_empty, store_to_search, turn_to_restore};
 use crate::model::problem::Problem;
 use crate::model::stored::{Backups, Stored};
 
@@ -190,6 +190,17 @@ fn following_the_advice_about_backups_leads_to_their_restore() {
     let advised = World::new(SITES.map(|name| site(name, NEWEST)), findings);
     assert_eq!(advised.decision(0), "record 1");
     assert_eq!(advised.restoring(), [1]);
+    assert_eq!(sites_without_backups(&advised.services[1], &advised.clusters[1]), ["a", "c"]);
+}
+
+#[test]
+fn sites_that_are_all_empty_say_that_the_named_service_is_gone() {
+    let named = SITES.map(|name| Service { adopt: Some(OTHER), ..site(name, "") });
+    let mut world = World::new(named, [&backups(1); 3]);
+    assert_eq!([0, 1, 2].map(|index| world.decision(index)), ["refuse NothingToAdopt"; 3]);
+
+    world.clusters[0].sites.replicas.remove(&RemotePod { site: 2, ordinal: 0 });
+    assert_eq!(world.decision(0), "wait WaitingForSites");
 }
 
 #[test]

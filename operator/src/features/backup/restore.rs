@@ -25,7 +25,7 @@ use crate::build::command_pod::typed;
 use crate::build::restore::{is_awaiting, recorded_phase};
 use crate::cluster::error::Error;
 use crate::cluster::namespace::{Cluster, explain};
-use crate::decide::stored::{Turn, starts_empty, turn_to_restore};
+use crate::decide::stored::{Turn, sites_without_backups, starts_empty, turn_to_restore};
 use crate::model::consent::Shared;
 use crate::model::object::{HASH, annotation, controller};
 use crate::model::observed::Observed;
@@ -43,6 +43,8 @@ const STARTS_EMPTY: &str = "no site's store had a backup, so the service started
 
 /// The annotation of a Job that names a site with newer backups. The Job itself cannot know that its state lacks those.
 const INSTEAD_OF: &str = "lockstep.dev/instead-of-site";
+/// The annotation of a Job that names the sites whose stores were empty.
+const EMPTY_SITES: &str = "lockstep.dev/sites-without-backups";
 
 /// The state of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -250,8 +252,15 @@ pub fn plan(
         Turn::Stuck(message) => return (Report::stuck(RestorePhase::Pending, message), None),
     };
     let (report, mut change) = import(service, observed, &with_latest_service(service, restore, stored), own);
-    if let (Some(Change::Start(job)), Some(site)) = (&mut change, passed_site) {
-        job.metadata.annotations.get_or_insert_default().insert(INSTEAD_OF.to_owned(), site);
+    if let Some(Change::Start(job)) = &mut change {
+        let annotations = job.metadata.annotations.get_or_insert_default();
+        if let Some(site) = passed_site {
+            annotations.insert(INSTEAD_OF.to_owned(), site);
+        }
+        let empty_sites = sites_without_backups(service, observed);
+        if !empty_sites.is_empty() && restore.newest_of().is_some() {
+            annotations.insert(EMPTY_SITES.to_owned(), empty_sites.join(", "));
+        }
     }
     (report, change)
 }
@@ -286,6 +295,10 @@ fn complete(service: &Service, job: Option<&Found>) -> (Report, Option<Change>) 
             let may_have_gap = restore.newest_of().is_some() && report.status.complete.is_none();
             let warning = result["missing"].as_str().or(result["warning"].as_str());
             report.status.message = warning.or(may_have_gap.then_some(unchecked)).map(quoted);
+        }
+        if let Some(sites) = job.and_then(|job| annotation(&job.metadata, EMPTY_SITES)) {
+            let warning = format!("site {} had an empty store, and may have lost newer backups", quoted(sites));
+            report.status.message.get_or_insert(warning);
         }
         if let Some(site) = job.and_then(|job| annotation(&job.metadata, INSTEAD_OF)) {
             report.status.complete = Some(false);

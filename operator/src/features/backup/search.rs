@@ -68,7 +68,10 @@ impl Search {
         let known = self.last.as_ref().map_or(Stored::Searching, |(_, stored)| stored.clone());
 
         let Some(job) = cluster.job(name, now).await? else {
-            if let Some(problem) = obstacle(cluster, store).await? {
+            if let Some(mut problem) = obstacle(cluster, store).await? {
+                if store.volume.is_some() {
+                    problem.message += "; if the claim had backups, bind its old volume, because a new one has none";
+                }
                 self.recheck = Some(Duration::from_secs(5));
                 return Ok(Stored::Unreadable(problem));
             }

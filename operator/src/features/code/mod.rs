@@ -81,8 +81,8 @@ impl Progress {
             }
             Progress::WaitingForSites(obstacle) => format!("code {id} is not active yet: {obstacle}"),
             Progress::HeldBack { restored } => format!(
-                "spec.restore.keepCode keeps the restored code {restored} and holds back code {id}; remove the field, \
-                 or name other code"
+                "spec.restore.keepCode keeps the restored code {restored} and holds back code {id}; name other code, \
+                 or remove the field to let that code migrate the data"
             ),
             Progress::Fetching(source) => format!("fetching code {id} from {source} and uploading it"),
             Progress::Compiling => format!("the replicas are compiling code {id}"),

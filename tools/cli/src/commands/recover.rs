@@ -165,7 +165,7 @@ async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
     if let Some(notice) = pause_notice(&state) {
         text += notice;
     }
-    text += &omission_notice(&state);
+    text += &omission_notice(&state, &restored);
     let warning = council_warning(&state, &restored);
     if let Some(warning) = warning {
         text += &format!("\nwarning: {warning}");
@@ -192,11 +192,12 @@ pub fn pause_notice(state: &Executor) -> Option<&'static str> {
 }
 
 /// Returns further lines for the result of a restore, which say what a Byzantine service has left behind.
-pub fn omission_notice(state: &Executor) -> String {
+pub fn omission_notice(state: &Executor, restored: &Restored) -> String {
     if !state.is_byzantine() {
         return String::new();
     }
-    let mut notice = "\nthe client keys were not restored; authorize them again with `key add`".to_owned();
+    let command = if restored.has_council { "council propose FILE -- key add" } else { "key add" };
+    let mut notice = format!("\nthe client keys were not restored; authorize them again with `{command}`");
     if state.mandate() != Mandate::Admin {
         notice += "\nthe record of the old council's proposals was not restored";
     }

@@ -221,6 +221,12 @@ fn loss_is_accepted_only_by_the_field_and_stays_in_the_status() {
     assert_eq!(result(json!({"complete": true, "warning": "newer"})), (Some(true), Some("newer".into())));
     assert!(matches!(result(json!({})), (None, Some(doubt)) if doubt.contains("stops at a gap")));
 
+    let mut beside_empty_site = found(&service, Progress::Succeeded(json!({"complete": true})));
+    let annotations = beside_empty_site.metadata.annotations.get_or_insert_default();
+    annotations.insert("lockstep.dev/sites-without-backups".into(), "c".into());
+    let message = plan(&service, &observed(&service, 1), Some(&beside_empty_site)).0.status.message;
+    assert!(message.is_some_and(|message| message.contains("site c had an empty store")));
+
     let mut of_older_site = found(&service, Progress::Succeeded(json!({"complete": true})));
     of_older_site
         .metadata

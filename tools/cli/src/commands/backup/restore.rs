@@ -98,7 +98,7 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
     if let Some(notice) = recover::pause_notice(&state) {
         text += notice;
     }
-    text += &recover::omission_notice(&state);
+    text += &recover::omission_notice(&state, &restored);
     for error in &damaged {
         text += &format!("\nnot used: {}", one_line(error));
     }

@@ -55,7 +55,8 @@ pub(super) async fn sign(args: &ApproveArgs, output: Output) -> Result<(), CliEr
 fn check_service(directory: &Path, genesis: Option<&Genesis>, file: &ProposalFile) -> Result<(), CliError> {
     match genesis {
         Some(own) if own.service != file.proposal.service => Err(CliError::Unmet(format!(
-            "the proposal is for service {}, but {} is for {}",
+            "the proposal is for service {}, but {} is for {}; if the service was restored, check its new genesis.json \
+             with the other members, put it into that directory, and remove any epochs.json",
             file.proposal.service,
             directory.display(),
             own.service

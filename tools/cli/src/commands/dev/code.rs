@@ -205,8 +205,8 @@ impl CodeSource {
         if let Some(restored) = restored {
             if self.keeps_restored_code {
                 print_event!(
-                    "spec.restore.keepCode keeps the restored code {restored} and holds back code {wanted}; remove \
-                     the field, or name other code"
+                    "spec.restore.keepCode keeps the restored code {restored} and holds back code {wanted}; name \
+                     other code, or remove the field to let that code migrate the data"
                 );
                 return Ok(Outcome::HeldBack);
             }
