@@ -1,7 +1,7 @@
 //! The calls to the council of a Byzantine service. [`lockstep_types::council`] describes how a proposal passes.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use lockstep_proof::AdminPin;
@@ -20,6 +20,9 @@ use crate::driver::Reply;
 
 /// The size of the largest request that a refusal quotes.
 const QUOTED_BYTES_MAX: usize = 400;
+
+/// The pause between two attempts to seat the council of a new service.
+const SEATING_PAUSE: Duration = Duration::from_millis(500);
 
 /// The two causes for which a service that was founded for a restore refuses its council. It does not tell them apart.
 const NOT_SEATED: &str = "the service did not seat its council; sign with the key of a member, and run all replicas \
@@ -105,18 +108,30 @@ impl SignedAdmin {
     /// See [`SignedAdminError`].
     pub async fn set_council(&self, council: Council) -> Result<(), SignedAdminError> {
         let request = Control::SetCouncil(council.clone()).encode();
-        let result = self.send_encoded(request, Some(admin_sequence())).await;
-        if matches!(result, Err(SignedAdminError::Failed(_))) {
+        let is_founded_for_restore = AdminPin::of(self.genesis()).is_some_and(|pin| pin.awaits_restore_by(&council));
+        let deadline = Instant::now() + self.client.timeout();
+        loop {
+            let result = self.send_encoded(request.clone(), Some(admin_sequence())).await;
+            if !matches!(result, Err(SignedAdminError::Failed(_))) {
+                return result.map(drop);
+            }
+
             // An earlier attempt may have succeeded, and so ended the admin's right to make another.
             let is_set = self.council(0).await.is_ok_and(|status| status.council.as_ref() == Some(&council));
             if is_set {
                 return Ok(());
             }
-            if AdminPin::of(self.genesis()).is_some_and(|pin| pin.awaits_restore_by(&council)) {
+            if !is_founded_for_restore {
+                return result.map(drop);
+            }
+
+            // Such a service is never ready before its restore, so its members have no condition to wait for. It
+            // refuses the council until its replicas have met and raised the feature level.
+            if Instant::now() + SEATING_PAUSE >= deadline {
                 return Err(refused(NOT_SEATED.to_owned()));
             }
+            tokio::time::sleep(SEATING_PAUSE).await;
         }
-        result.map(drop)
     }
 
     /// Submits a proposal with its [approvals](crate::proof::approve). Any authorized key may do that.

@@ -259,7 +259,7 @@ fn long_byzantine_restore_names_a_held_level_and_a_lost_council() {
     organisations.seat();
     organisations.fails(&format!("lockstep council propose restore.json -- {restore}"), "remove --compatible-with");
     organisations.found_again("held-for-restore", held);
-    organisations.fails(&format!("lockstep council set {COUNCIL} --timeout 60s"), "without --compatible-with");
+    organisations.fails(&format!("lockstep council set {COUNCIL} --timeout 15s"), "without --compatible-with");
 
     for (name, command) in [("restored", restore), ("recovered", "recover old-a old-b --yes")] {
         organisations.start(name, "--await-restore");

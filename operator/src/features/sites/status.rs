@@ -235,7 +235,10 @@ fn formation(site: &Site, Draft { service, observed, status, list, .. }: &mut Dr
 
 /// Reports the first member that belongs to no site of the spec.
 fn member_without_site(Draft { service, status, .. }: &Draft<'_>) -> Option<Problem> {
+    // A member that has never been seen may run at a site that does not respond yet.
+    let all_respond = status.sites.iter().all(|site| site.reachable);
     let is_orphan = |member: &&Member| match &service.site {
+        Some(_) if member.pod.is_none() => all_respond,
         Some(site) => !site.sites.iter().any(|listed| home(site, member) == Some(&listed.name)),
         None => is_remote(member),
     };

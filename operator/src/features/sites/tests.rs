@@ -88,6 +88,16 @@ fn unreachable_site_leaves_this_one_ready_and_degrades_it_after_a_minute() {
     assert!(status.condition(DEGRADED).unwrap().message.contains("kubectl lockstep members remove r3 -s kv -n apps"));
 }
 
+#[test]
+fn voter_of_a_site_that_has_never_responded_is_not_to_be_removed() {
+    let mut observed = observed(3);
+    observed.pods.retain(|ordinal, _| *ordinal == 0);
+    let progress = Progress { failure: None, now: at(0), recheck: STEADY };
+    let status = conditions::status(&site_a(""), &observed, &Decision::Converged, None, &[&progress], &at(0));
+    assert_eq!(status.members[1].pod, None);
+    assert!(!json!(status.conditions).to_string().contains("members remove"), "{:?}", status.conditions);
+}
+
 /// Returns three sites that agree and each ask for one voter, as site a sees them.
 fn agreeing(service: &Service) -> Observed {
     let site = service.site.as_ref().unwrap();
