@@ -160,10 +160,15 @@ impl Catalog {
     /// # Errors
     /// The store fails.
     pub async fn read_all(store: &Store, service: Option<ServiceId>) -> Result<Vec<Self>, BackupError> {
-        let mut services = match service {
+        let services = match service {
             Some(service) => vec![service],
             None => store.services().await?,
         };
+        Catalog::read_each(store, services).await
+    }
+
+    /// Like [`Catalog::read_all`], for services that the caller has listed.
+    pub(crate) async fn read_each(store: &Store, mut services: Vec<ServiceId>) -> Result<Vec<Self>, BackupError> {
         services.sort_unstable();
         let mut catalogs = Vec::new();
         for service in services {

@@ -61,20 +61,21 @@ impl Holdings {
     /// The store fails.
     pub async fn read(root: &Store, service: Option<ServiceId>) -> Result<Self, BackupError> {
         let mut holdings = Holdings { root: root.clone(), directories: Vec::new(), all: Vec::new(), unsearched: None };
-        holdings.add(root, service).await?;
+        let listed = root.contents().await;
+        let contents = if service.is_some() { holdings.tolerate_denial(listed)? } else { listed? };
+        let wanted = |found: Vec<ServiceId>| service.map_or(found, |service| vec![service]);
+        holdings.add(root, wanted(contents.services)).await?;
 
-        let mut level = vec![root.clone()];
+        let mut level = contents.directories;
         for _ in 0..DEPTH_MAX {
             let mut next_level = Vec::new();
-            for parent in &level {
-                for directory in holdings.tolerate_denial(parent.directories().await)? {
-                    // The search does not descend into a directory without backups, which may be a large tree.
-                    let has_services = !holdings.tolerate_denial(directory.services().await)?.is_empty();
-                    if has_services {
-                        let added = holdings.add(&directory, service).await;
-                        holdings.tolerate_denial(added)?;
-                        next_level.push(directory);
-                    }
+            for directory in &level {
+                let contents = holdings.tolerate_denial(directory.contents().await)?;
+                // The search does not descend into a directory without backups, which may be a large tree.
+                if !contents.services.is_empty() {
+                    let added = holdings.add(directory, wanted(contents.services)).await;
+                    holdings.tolerate_denial(added)?;
+                    next_level.extend(contents.directories);
                 }
             }
             level = next_level;
@@ -82,8 +83,8 @@ impl Holdings {
         Ok(holdings)
     }
 
-    async fn add(&mut self, directory: &Store, service: Option<ServiceId>) -> Result<(), BackupError> {
-        for catalog in Catalog::read_all(directory, service).await? {
+    async fn add(&mut self, directory: &Store, services: Vec<ServiceId>) -> Result<(), BackupError> {
+        for catalog in Catalog::read_each(directory, services).await? {
             self.all.push(Holding { store: directory.clone(), catalog });
         }
         self.directories.push(directory.clone());
@@ -168,6 +169,12 @@ impl Holdings {
     /// Returns the catalogs of all holdings. A service has one for each of its directories.
     pub fn catalogs(&self) -> Vec<Catalog> {
         self.all.iter().map(|holding| holding.catalog.clone()).collect()
+    }
+
+    /// Returns the catalogs of the store itself.
+    pub fn root_catalogs(&self) -> Vec<Catalog> {
+        let in_root = self.all.iter().filter(|holding| holding.store.url() == self.root.url());
+        in_root.map(|holding| holding.catalog.clone()).collect()
     }
 
     /// Returns the lifetime of each service, ordered by their ends.

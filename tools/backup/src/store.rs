@@ -35,6 +35,14 @@ pub struct Store {
     keeps_versions: Arc<AtomicBool>,
 }
 
+/// What lies directly below a store.
+#[derive(Default)]
+pub(crate) struct Contents {
+    pub services: Vec<ServiceId>,
+    /// The directories that a site could have, as stores of their own.
+    pub directories: Vec<Store>,
+}
+
 /// An entry of a listing.
 pub(crate) struct Listed {
     pub name: String,
@@ -119,15 +127,22 @@ impl Store {
 
     /// Returns the services that have objects in the store.
     pub(crate) async fn services(&self) -> Result<Vec<ServiceId>, BackupError> {
-        Ok(self.entries().await?.iter().filter_map(|name| ServiceId::parse(name)).collect())
+        Ok(self.contents().await?.services)
     }
 
-    /// Returns the directories directly below the store that a site could have, as stores of their own.
-    pub(crate) async fn directories(&self) -> Result<Vec<Store>, BackupError> {
+    /// Lists what lies directly below the store, in one request.
+    pub(crate) async fn contents(&self) -> Result<Contents, BackupError> {
         let mut names = self.entries().await?;
-        names.retain(|name| is_site_name(name) && ServiceId::parse(name).is_none());
         names.sort_unstable();
-        Ok(names.iter().map(|name| self.below(name)).collect())
+        let mut contents = Contents::default();
+        for name in names {
+            match ServiceId::parse(&name) {
+                Some(service) => contents.services.push(service),
+                None if is_site_name(&name) => contents.directories.push(self.below(&name)),
+                None => {}
+            }
+        }
+        Ok(contents)
     }
 
     pub(crate) fn below(&self, name: &str) -> Store {

@@ -173,6 +173,7 @@ fn service_is_recovered_after_two_of_three_directories_are_destroyed() {
             "sourceService": source,
             "height": report["height"],
             "time": report["time"],
+            "warning": null,
             "complete": false,
             "missing": format!("writes after height {} ({time}) may be lost", report["height"]),
         })

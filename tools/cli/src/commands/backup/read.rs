@@ -19,17 +19,21 @@ use crate::text::one_line;
 pub(super) async fn list(args: ListArgs) -> Result<Printed, CliError> {
     let store = args.store.open()?;
     let spinner = progress::spinner("reading the store");
+    let mut directories = Vec::new();
+    let catalogs = match args.stored_service {
+        // The operator lists one service every few minutes, and has no use for the directories.
+        Some(service) => Catalog::read_all(&store, Some(service)).await?,
+        None => {
+            let holdings = Holdings::read(&store, None).await?;
+            directories.extend(holdings.directories().iter().map(|directory| directory.url().to_owned()));
+            holdings.root_catalogs()
+        }
+    };
     let mut listings = Vec::new();
-    for all in Catalog::read_all(&store, args.stored_service).await? {
+    for all in catalogs {
         let intact = all.clone().intact(&store).await?;
         let chain = StoredChain::list(&store, all.service).await?.ranges();
         listings.push(Listing { all, intact, chain });
-    }
-    // The operator lists one service every few minutes, and has no use for the directories.
-    let mut directories = Vec::new();
-    if args.stored_service.is_none() {
-        let holdings = Holdings::read(&store, None).await?;
-        directories.extend(holdings.directories().iter().map(|directory| directory.url().to_owned()));
     }
     drop(spinner);
 

@@ -229,12 +229,11 @@ impl CodeSource {
             Err(_) => format!("machine activate {}", target.id),
         };
         let Target { id, limits } = target;
+        let upgrade = format!("{command} --steps {} --memory {}", limits.steps, limits.memory_bytes);
         CliError::Failed(format!(
             "a council governs the service, and has not approved code {}; propose it with `lockstep council propose \
-             FILE -- {command} --steps {} --memory {}`",
-            short(id),
-            limits.steps,
-            limits.memory_bytes
+             FILE -- {upgrade}`",
+            short(id)
         ))
     }
 
