@@ -2,7 +2,7 @@
 
 use super::Rule;
 
-/// Allows a genesis only in the Byzantine model. The rule applies to the whole object, as do the next five.
+/// Allows a genesis only in the Byzantine model. The rule applies to the whole object, as do the next six.
 pub const GENESIS: Rule = (
     "!has(self.spec.site) || !has(self.spec.site.genesis) || self.spec.faultModel == 'Byzantine'",
     "spec.site.genesis needs faultModel Byzantine: remove it, because the first site founds a crash service",
@@ -44,6 +44,11 @@ pub const ADDRESSES_KEPT: Rule = (
      self.spec.site.sites.all(site, site.name != self.spec.site.name || site.addresses.size() >= \
      oldSelf.status.members.filter(member, has(member.pod) && !member.pod.contains('/')).size()))",
     "each pod of this site needs its address: lower spec.replicas first, and remove the address once its pod is gone",
+);
+/// The rule with which release 0.1.3 forbade `spec.restore` beside `spec.site`. The CRD does not have it.
+pub const NO_RESTORE: Rule = (
+    "!has(self.spec.site) || !has(self.spec.restore)",
+    "spec.site cannot be combined with spec.restore: restore the service in one cluster, and then replace the field",
 );
 /// Forbids a preferred zone, because zones of different clusters can share a name.
 pub const NO_LEADER_ZONE: Rule = (
