@@ -181,7 +181,8 @@ pub fn is_stalled(service: &Service, observed: &Observed, spare: usize) -> bool 
 fn passed_barrier(service: &Service, observed: &Observed) -> Option<String> {
     let release = service.compatible_with.as_ref()?;
     let permitted = FeatureLevel::shared_with(release)?;
-    let is_above = |report: &StatusReport| report.machine.as_ref().is_some_and(|it| it.feature_level > permitted);
+    let is_above =
+        |report: &StatusReport| report.machine.as_ref().is_some_and(|machine| machine.feature_level > permitted);
     if !observed.voters_confirm(service.recorded.as_ref()?, is_above) {
         return None;
     }

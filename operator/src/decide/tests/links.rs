@@ -58,7 +58,8 @@ fn rollout_evicts_only_a_voter_that_can_be_spared_and_the_budget_lets_it() {
             let is_budget_open = min_available(&service, &cluster) < all.len();
             match run_pods(&service, &cluster) {
                 Decision::Act(Action::ReplacePod { ordinal, .. }) => {
-                    let others: Vec<ReplicaId> = all.iter().copied().filter(|it| *it != ordinal).map(id).collect();
+                    let other_pods = all.iter().copied().filter(|pod| *pod != ordinal);
+                    let others: Vec<ReplicaId> = other_pods.map(id).collect();
                     assert!(has_connected_quorum(&others, service.quorum(), &missing), "{missing:?}");
                     assert!(is_budget_open, "{missing:?}");
                 }

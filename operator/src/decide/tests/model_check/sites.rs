@@ -426,7 +426,10 @@ fn voter_that_is_not_ready_gets_no_template_that_may_have_failed_elsewhere() {
 #[test]
 fn budget_of_a_site_closes_only_if_its_own_voter_connects_the_others() {
     let (service, mut cluster) = site_b();
-    let [b, a, c] = [Place::Local(0), Place::Remote(A), Place::Remote(C)].map(|it| cluster.replica_at(it).unwrap().id);
+    let id_at = |place| cluster.replica_at(place).unwrap().id;
+    let b = id_at(Place::Local(0));
+    let a = id_at(Place::Remote(A));
+    let c = id_at(Place::Remote(C));
     cluster.missing_links.lasting = [PeerLink { from: b, to: c }].into();
     assert_eq!(min_available(&service, &cluster), 0);
     cluster.missing_links.lasting = [PeerLink { from: a, to: c }].into();
