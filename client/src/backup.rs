@@ -110,7 +110,8 @@ impl SnapshotReader {
         &self.genesis
     }
 
-    /// Returns the canonical encoding of the snapshot's manifest.
+    /// Returns the canonical encoding of the snapshot's manifest. For a state of more than about 15 GiB, this is only
+    /// the root, which names *sheets*. [`Self::chunk`] reads those.
     pub fn manifest(&self) -> &Bytes {
         &self.manifest
     }
@@ -118,6 +119,15 @@ impl SnapshotReader {
     /// Returns a Byzantine replica's signature on the manifest. It is not verified.
     pub fn endorsement(&self) -> Option<Signature> {
         self.endorsement
+    }
+
+    /// Returns one chunk, or a sheet of the manifest.
+    ///
+    /// # Errors
+    /// See [`AdminError`]. The reader is then of no further use.
+    pub async fn chunk(&mut self, digest: Digest) -> Result<Bytes, AdminError> {
+        self.request(digest);
+        self.receive(digest).await
     }
 
     /// Returns these chunks in order. Each one is checked against its digest. The stream ends after an error.
@@ -132,12 +142,18 @@ impl SnapshotReader {
             if let Some(ahead) = ahead {
                 reader.request(ahead);
             }
-            let chunk = reader.replica.next_response(&mut reader.responses).await?.chunk;
-            if Digest::of(&chunk) != digest {
-                return Err(reader.replica.other(format!("it sent other data for chunk {}", digest.to_hex())));
-            }
+            let chunk = reader.receive(digest).await?;
             Ok(Some(((digest, chunk), (reader, digests))))
         })
+    }
+
+    /// Returns the reply to the oldest open request, which must be for this digest.
+    async fn receive(&mut self, digest: Digest) -> Result<Bytes, AdminError> {
+        let chunk = self.replica.next_response(&mut self.responses).await?.chunk;
+        if Digest::of(&chunk) != digest {
+            return Err(self.replica.other(format!("it sent other data for chunk {}", digest.to_hex())));
+        }
+        Ok(chunk)
     }
 
     fn request(&self, digest: Digest) {

@@ -136,9 +136,9 @@ impl Scrubber {
         // Checking a manifest can rewrite it, which must not undo its removal by a sweep.
         if let Some(height) = manifests_above
             && snapshots.is_clean()
-            && let Some((file, manifest)) = snapshots.catalog().manifest_above(height)
+            && let Some((file, snapshot)) = snapshots.catalog().snapshot_above(height)
         {
-            return Some(Check::Manifest { height: manifest.block.height, file, expected: manifest.to_file() });
+            return Some(Check::Manifest { file, snapshot: snapshot.clone() });
         }
         snapshots.catalog().chunk_above(chunks_above).map(Check::Chunk)
     }

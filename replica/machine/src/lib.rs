@@ -75,7 +75,7 @@ pub mod transaction;
 pub use executor::{
     Applied, AwaitedCode, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Checkpoint, Executor, FailedTimer,
     INTERVAL_BLOCKS_MAX, INTERVAL_PERCENT, QueryState, REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE, Scratch, SpillOptions,
-    StateReader, Stats, Tables,
+    StateReader, Stats, Tables, WarmUp,
 };
 pub use export::{Export, ExportedRegisters, PartChain};
 pub use faults::KeyValueWithFaults;

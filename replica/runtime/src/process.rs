@@ -416,5 +416,5 @@ fn spill_options(for_tests: Option<u32>, runs_code: bool) -> SpillOptions {
         return SpillOptions::within(lockstep_wasm::usable_memory(stacks));
     };
     let sizes = VolumeSizes { cache: bytes as usize, ..VolumeSizes::default() };
-    SpillOptions { resident_bytes: 0, recent_bytes: bytes.into(), sizes, memory_bytes: None }
+    SpillOptions { resident_bytes: 0, mirror_bytes: 0, recent_bytes: bytes.into(), sizes, memory_bytes: None }
 }

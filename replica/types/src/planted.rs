@@ -135,6 +135,8 @@ pub const BUGS: &[Bug] = &[
     bug("base-replaces-later-run", "a snapshot replaces a run that has later writes", "rule: layers"),
     bug("gaps-lost-at-seal", "a seal drops the gaps that have replaced tombstones", "rule: layers"),
     bug("chunk-kept-below-gap", "a snapshot keeps a chunk whose entries a gap has deleted", "rule: layers"),
+    bug("mirror-keeps-deleted", "the layers of a state in memory miss its deletes", "rule: layers"),
+    bug("warm-up-misses-write", "a state returns to memory without the writes of that time", "rule: layers"),
     bug("checkpoint-on-later-base", "a checkpoint takes a snapshot of a later block", "rule: checkpoints"),
     // Divergence.
     bug("difference-ignored", "a replica that differs from a quorum keeps running", "cockroach#114421"),

@@ -14,9 +14,12 @@ use crate::codec::{ByteString, DecodeError, Reader, Writer};
 /// The size that each key counts for in addition to its content. It is about the memory that the store needs for it.
 pub const ENTRY_OVERHEAD: u64 = 192;
 
-/// The largest state, and the upper bound of the automatic quota. A snapshot holds at least 16 GiB, which includes the
-/// tables and the code.
-pub const STATE_BYTES_MAX: u64 = 15 << 30;
+/// The largest state, and the upper bound of the automatic quota.
+pub const STATE_BYTES_MAX: u64 = 1 << 40;
+
+/// The same below [`FeatureLevel::SHEETS`](crate::FeatureLevel::SHEETS). A snapshot then holds at least 16 GiB, which
+/// includes the tables and the code.
+pub const UNSHEETED_STATE_BYTES_MAX: u64 = 15 << 30;
 
 /// The factor by which a state may exceed a replica's memory limit. The lists of its files stay in memory, and most
 /// lookups should find their filters there.

@@ -6,14 +6,16 @@ use std::time::Duration;
 use futures::future::join_all;
 use lockstep_client::proof::{Ed25519, History, is_endorsed};
 use lockstep_client::{AdminClient, AdminError, ReplicaStatus, Role, SnapshotReader};
-use lockstep_engine::snapshot_files::manifest::Manifest;
-use lockstep_types::{Height, ReplicaId};
+use lockstep_engine::snapshot_files::manifest::{Manifest, PartialManifest};
+use lockstep_types::{Digest, Height, ReplicaId};
 use tokio::time::{Instant, sleep};
 
 use crate::{BackupError, Service, Survey};
 
 /// The time within which the replicas must write a snapshot and agree on it.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(600);
+/// What each GiB of the state adds to that. Scattered writes make a snapshot rewrite all of it.
+const SECONDS_PER_GIB: u64 = 60;
 /// The time for which all replicas may be unreachable meanwhile.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time after which the snapshot point is repeated if nothing has happened. A replica that restarts loses it.
@@ -59,8 +61,8 @@ pub(crate) async fn take(service: &impl Service, mut survey: Survey) -> Result<H
             if survey.is_enough(followers) || all_have_agreed || has_waited {
                 return Ok(height);
             }
-        } else if began.elapsed() >= AGREEMENT_TIMEOUT {
-            return Err(not_agreed(&survey, height));
+        } else if is_overdue(&survey, began.elapsed()).await {
+            return Err(not_agreed(&survey, height, began.elapsed()));
         } else if survey.is_enough(skipped.len()) || requested_at.elapsed() >= REPEAT_INTERVAL {
             requested_at = Instant::now();
             skipped.clear();
@@ -69,6 +71,17 @@ pub(crate) async fn take(service: &impl Service, mut survey: Survey) -> Result<H
             }
         }
     }
+}
+
+/// Returns whether the replicas should have agreed on a snapshot after this time.
+async fn is_overdue(survey: &Survey, waited: Duration) -> bool {
+    let Some(excess) = waited.checked_sub(AGREEMENT_TIMEOUT) else { return false };
+    let reports = join_all(survey.voters.iter().map(|(replica, _)| replica.status_report())).await;
+    let mut sizes = Vec::from_iter(reports.into_iter().filter_map(|report| Some(report.ok()?.usage?.state_bytes)));
+    sizes.sort_unstable();
+    // The median ignores a voter that is faulty or has no state.
+    let state_bytes = sizes.get(sizes.len() / 2).copied().unwrap_or(0);
+    excess.as_secs() >= (state_bytes >> 30) * SECONDS_PER_GIB
 }
 
 /// Returns the voters that have just finished a snapshot below `height`. A replica skips a point
@@ -82,13 +95,14 @@ fn may_have_skipped(before: &Survey, after: &Survey, height: Height) -> Vec<Repl
     finished.filter(|status| status.snapshots.newest < Some(height)).map(|status| status.replica).collect()
 }
 
-fn not_agreed(survey: &Survey, height: Height) -> BackupError {
+fn not_agreed(survey: &Survey, height: Height, waited: Duration) -> BackupError {
     let describe = |(replica, status): &(AdminClient, ReplicaStatus)| {
         Some(format!("; {}: {}", replica.address(), status.snapshots.trouble.as_ref()?))
     };
     let causes: String = survey.voters.iter().filter_map(describe).collect();
     BackupError::Unavailable(format!(
-        "no quorum has the snapshot at height {height} after {AGREEMENT_TIMEOUT:?}{causes}"
+        "no quorum has the snapshot at height {height} after {}s{causes}",
+        waited.as_secs()
     ))
 }
 
@@ -125,15 +139,19 @@ pub(crate) async fn open(
             }
         }
 
-        let is_vouched = |manifest: &Manifest| {
+        let is_vouched = |reader: &SnapshotReader| {
             // In the crash model, the word of one replica suffices. So does that of the caller's own.
             let Some(members) = &certified else { return true };
-            let digest = manifest.reference().manifest;
+            let digest = Digest::of(reader.manifest());
             let signatures = opened.iter().filter_map(|(_, reader)| reader.endorsement());
             is_endorsed(survey.genesis.service, &Ed25519::default(), members, digest, signatures)
         };
-        if let Some(index) = opened.iter().position(|(manifest, _)| is_vouched(manifest)) {
-            return Ok(opened.swap_remove(index));
+        let vouched = Vec::from_iter(opened.iter().map(|(_, reader)| is_vouched(reader)));
+        for ((partial, mut reader), _) in opened.into_iter().zip(vouched).filter(|(_, is_vouched)| *is_vouched) {
+            match read_sheets(partial, &mut reader).await {
+                Ok(manifest) => return Ok((manifest, reader)),
+                Err(error) => errors.push(error),
+            }
         }
     }
     Err(survey.failure("the snapshot", &errors))
@@ -152,16 +170,27 @@ async fn open_on(
     survey: &Survey,
     wanted: Wanted,
     height: Height,
-) -> Result<(Manifest, SnapshotReader), AdminError> {
+) -> Result<(PartialManifest, SnapshotReader), AdminError> {
     let invalid = |reason: String| AdminError::Other { address: replica.address().to_owned(), reason };
     let reader = match wanted {
         Wanted::Newest => replica.read_snapshot(height).await?,
         Wanted::Oldest => replica.read_oldest_snapshot(height).await?,
     };
-    let manifest = Manifest::decode(reader.manifest().clone()).map_err(|error| invalid(error.to_string()))?;
+    let partial = PartialManifest::of_root(reader.manifest().clone()).map_err(|error| invalid(error.to_string()))?;
+    let manifest = partial.head();
     let is_same_service = *reader.genesis() == survey.genesis && manifest.service == survey.genesis.service;
     if !is_same_service || manifest.block.height < height {
         return Err(invalid("it opened a snapshot of another service, or an older one".to_owned()));
     }
-    Ok((manifest, reader))
+    Ok((partial, reader))
+}
+
+async fn read_sheets(mut partial: PartialManifest, reader: &mut SnapshotReader) -> Result<Manifest, AdminError> {
+    while let Some(digest) = partial.next_sheet() {
+        let sheet = reader.chunk(digest).await?;
+        if let Err(error) = partial.add_sheet(sheet) {
+            return Err(AdminError::Other { address: reader.address().to_owned(), reason: error.to_string() });
+        }
+    }
+    Ok(partial.finish())
 }

@@ -321,6 +321,7 @@ impl<D: Disk> Engine<D> {
                 self.snapshots.record_error(&error);
                 self.spill.on_compaction_failed(now, level);
             }
+            JobDone::WarmedUp(warm_up) => self.spill.on_warmed_up(warm_up),
             JobDone::CheckpointUpdated(result) => {
                 let written = result.inspect_err(|error| self.snapshots.record_error(error)).ok();
                 self.spill.checkpoints.on_changed(now, written, out);

@@ -40,8 +40,8 @@ impl<D: Disk> Engine<D> {
     pub(super) fn find_extra_snapshots(&mut self) {
         let head = self.model.chain().head().height;
         let mut height = self.model.log_base();
-        while let Some((_, manifest)) = self.snapshots.catalog().manifest_above(height) {
-            height = manifest.block.height;
+        while let Some((_, snapshot)) = self.snapshots.catalog().snapshot_above(height) {
+            height = snapshot.height();
             let may_have_marker = self.is_byzantine() && height <= head;
             if may_have_marker && self.log.block(height).is_ok_and(|block| has_marker(&block)) {
                 self.snapshots.set_extra(height);

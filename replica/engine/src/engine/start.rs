@@ -1,6 +1,6 @@
 //! Starts an engine from the data directory.
 //!
-//! Startup opens the checkpoint of a state that has spilled, or else loads the newest readable snapshot while it opens
+//! Startup opens the checkpoint of a sizeable state, or else loads the newest readable snapshot while it opens
 //! the log. It gives the recovered chain to consensus.
 //!
 //! Most damage does not stop it. A log that has lost blocks starts log recovery, and a replica without a usable
@@ -15,7 +15,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use lockstep_consensus::Moment;
-use lockstep_machine::{Executor, MachineError, SpillOptions, by_name};
+use lockstep_machine::{Executor, MachineError, by_name};
 use lockstep_types::block::HEADER_BYTES_MAX;
 use lockstep_types::{BlockRef, FaultModel, ReplicaId};
 use lockstep_wal::{Disk, RECORD_OVERHEAD};
@@ -134,17 +134,16 @@ impl<D: Disk> Engine<D> {
         let listed = with_context("list", "the data directory", disk.list())?;
         let files = BTreeSet::from_iter(listed.iter().cloned());
         let (volume, packs) = packs::open(&disk, &files, options.spill.sizes, reserve);
-        let spill = Some((Arc::clone(&volume), options.spill.resident_bytes));
+        // A snapshot that is large enough for a mirror stays in its chunks at first, and then warms up.
+        let loaded_bytes_max = options.spill.resident_bytes.min(options.spill.mirror_bytes);
+        let spill = Some((Arc::clone(&volume), loaded_bytes_max));
         let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks, spill };
         let mut snapshots =
             Snapshots::open(&*disk, &listed, spec, options.snapshots, reserve, fence, identity.has_log)?;
         let is_fenced = fence.is_some();
         let (checkpoint, checkpoint_damage) = match checkpoint::open(&*disk, &files, snapshots.spec(), &volume) {
-            Ok(opened) => {
-                // The checkpoint of a fenced replica may hold the very state that a quorum has disagreed with.
-                let usable = opened.filter(|(_, state)| !is_fenced && stays_spilled(state, &snapshots, options.spill));
-                (usable, None)
-            }
+            // The checkpoint of a fenced replica may hold the very state that a quorum has disagreed with.
+            Ok(opened) => (opened.filter(|_| !is_fenced), None),
             Err(damage) => (None, Some(damage)),
         };
 
@@ -274,12 +273,6 @@ impl<D: Disk> Engine<D> {
         }
         Ok(engine)
     }
-}
-
-/// A state that has shrunk returns to the memory, once its snapshot fits there too.
-fn stays_spilled(state: &Executor, snapshots: &Snapshots, options: SpillOptions) -> bool {
-    let needed_bytes = state.entry_bytes().max(snapshots.newest_bytes());
-    needed_bytes > options.with_room_for_instance(state.instance_memory_bytes()).resident_bytes
 }
 
 /// Derives the options of Byzantine consensus. Every replica sends heartbeats there, so they are half as frequent.

@@ -159,6 +159,7 @@ impl<D: Disk> Engine<D> {
             // The reader may have had an older copy of the state.
             let is_needed = self.execution.executor().is_some_and(|executor| executor.reads_from(fault.file));
             let error = fault.into();
+            self.spill.on_fault();
             self.snapshots.record_damage(&error);
             if is_needed {
                 self.give_up_state(now, &error);

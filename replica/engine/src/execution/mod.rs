@@ -103,7 +103,9 @@ pub(crate) struct Summary {
     pub next_timer: Option<u64>,
     pub has_large_writes: bool,
     pub has_spilled: bool,
+    pub has_complete_layers: bool,
     pub recent_bytes: u64,
+    pub journal_bytes: u64,
     pub run_bytes: u64,
 }
 
@@ -125,7 +127,9 @@ impl Summary {
             next_timer,
             has_large_writes: executor.machine().has_large_writes(),
             has_spilled: executor.has_spilled(),
+            has_complete_layers: executor.has_complete_layers(),
             recent_bytes: executor.recent_bytes(),
+            journal_bytes: executor.journal_bytes(),
             run_bytes: executor.run_bytes(),
         }
     }
@@ -405,7 +409,9 @@ impl Execution {
             && change(executor)
         {
             self.summary.has_spilled = executor.has_spilled();
+            self.summary.has_complete_layers = executor.has_complete_layers();
             self.summary.recent_bytes = executor.recent_bytes();
+            self.summary.journal_bytes = executor.journal_bytes();
             self.summary.run_bytes = executor.run_bytes();
             // The host's view would keep the old layers in memory and on the disk.
             self.published = None;

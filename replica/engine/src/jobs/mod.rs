@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use lockstep_machine::{Checkpoint, Compacted, Compaction, Executor, Replacement, try_reading};
+use lockstep_machine::{Checkpoint, Compacted, Compaction, Executor, Replacement, WarmUp, try_reading};
 use lockstep_types::{Block, Digest, Slot};
 use lockstep_wal::{Disk, WalId};
 use thiserror::Error;
@@ -75,6 +75,8 @@ pub enum Job {
     Discard(Box<dyn Garbage>),
     /// Performs one step of a compaction of this level.
     Compact(usize, Box<Compaction>),
+    /// Performs one step of reading the state into memory.
+    WarmUp(Box<WarmUp>),
     /// Removes the packs that no state reads any longer.
     RemovePacks(Vec<u64>),
     /// Writes the checkpoint, or removes it if `None`.
@@ -139,7 +141,7 @@ impl<T: fmt::Debug + Send> Garbage for T {}
 pub enum JobDone {
     /// One chunk of a snapshot has been processed, and there is more to write.
     ChunkWritten(Box<SnapshotWrite>),
-    /// A snapshot is completely on the disk. A state that has spilled can read from it in place of its older layers.
+    /// A snapshot is completely on the disk. A state that has layers takes it in place of the older ones.
     Taken(Arc<Snapshot>, Vec<Replacement>),
     /// Writing a snapshot failed. A sweep removes the chunks that were already written.
     NotTaken(SnapshotError),
@@ -164,6 +166,8 @@ pub enum JobDone {
     Indexed(Option<Box<Indexing>>),
     /// The result of a step of the compaction of this level.
     Compacted(usize, Result<Compacted, FileError>),
+    /// The result of a step of the warm-up. It is `None` if a file has failed, which the volume reports.
+    WarmedUp(Option<Box<WarmUp>>),
     /// The result of removing these packs.
     PacksRemoved(Vec<u64>, Result<(), FileError>),
     /// The result of writing or removing the checkpoint, with the one that is now on the disk.
@@ -226,6 +230,9 @@ impl Job {
                 let load_earlier = || loading.advance(disk, loadable);
                 // A failure to load is ignored here. The installation tries that chunk again, and reports the error.
                 let (stored, _) = join(disk, store, load_earlier);
+                if stored.is_ok() {
+                    loading.hold(&chunks);
+                }
                 let digests = chunks.into_iter().map(|(digest, _)| digest).collect();
                 JobDone::ChunksStored(digests, loading, stored)
             }
@@ -234,6 +241,10 @@ impl Job {
             Job::Compact(level, compaction) => {
                 let compacted = try_reading(|| compaction.step()).unwrap_or_else(|fault| Err(io::Error::other(fault)));
                 JobDone::Compacted(level, compacted.map_err(failed_to("write", "a run of the state")))
+            }
+            Job::WarmUp(mut warm_up) => {
+                let stepped = try_reading(|| warm_up.step());
+                JobDone::WarmedUp(stepped.is_ok().then_some(warm_up))
             }
             Job::RemovePacks(packs) => {
                 let removed = packs::remove(disk, &packs).map_err(failed_to("remove", "old runs of the state"));

@@ -1,11 +1,14 @@
 //! Reads one file, or a part of one, from the device and verifies it for the scrubber.
 
+use std::sync::Arc;
+
 use lockstep_types::{Digest, Height};
 use lockstep_wal::{Disk, OpenError, SegmentCheck, WalId};
 
 use super::JobDone;
 use crate::damage::Damage;
 use crate::log::BlockPlaces;
+use crate::snapshot_files::manifest::Snapshot;
 use crate::snapshot_files::{SnapshotError, read_chunk_uncached, write_file};
 
 /// The bytes of a segment that one job reads. The limit bounds the delay for other disk work.
@@ -38,12 +41,10 @@ pub enum Check {
     },
     /// Verifies a manifest, and rewrites it if it is damaged.
     Manifest {
-        /// The snapshot's height.
-        height: Height,
         /// The manifest's file.
         file: String,
-        /// The correct contents of the file.
-        expected: Vec<u8>,
+        /// The snapshot, which has the correct manifest.
+        snapshot: Arc<Snapshot>,
     },
     /// Verifies a chunk.
     Chunk(Digest),
@@ -73,7 +74,7 @@ impl Check {
     pub(super) fn target(&self) -> CheckTarget {
         match *self {
             Check::Segment { segment, .. } => CheckTarget::Segment(segment),
-            Check::Manifest { height, .. } => CheckTarget::Manifest(height),
+            Check::Manifest { ref snapshot, .. } => CheckTarget::Manifest(snapshot.height()),
             Check::Chunk(digest) => CheckTarget::Chunk(digest),
         }
     }
@@ -93,8 +94,8 @@ impl Check {
                     error => CheckFailure::Segment(segment, error.to_string()),
                 })
             }
-            Check::Manifest { file, expected, .. } => {
-                check_manifest(disk, &file, &expected).map_err(CheckFailure::Snapshot)
+            Check::Manifest { file, snapshot } => {
+                check_manifest(disk, &file, &snapshot.manifest.to_file()).map_err(CheckFailure::Snapshot)
             }
             Check::Chunk(digest) => match read_chunk_uncached(disk, digest) {
                 Ok(bytes) => Ok(Checked { bytes: bytes.len() as u64, ..Checked::default() }),

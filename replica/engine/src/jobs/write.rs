@@ -1,6 +1,6 @@
 //! Writes a snapshot. Each job encodes one chunk, and the new chunks go to the disk in groups that share their syncs.
 //!
-//! A state that has spilled skips the chunks that two snapshots already share, many in each job. It is up to the
+//! A state that has layers skips the chunks that two snapshots already share, many in each job. It is up to the
 //! scrubber to find their damage. A chunk of only one snapshot is read once more: the new snapshot retires the older
 //! one and its log, which are the last way to rebuild that chunk without a peer.
 
@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_machine::{Chunks, Rebase, try_reading};
+use lockstep_machine::{Chunks, KeptChunk, Rebase, try_reading};
 use lockstep_types::{BlockRef, Digest};
 use lockstep_wal::Disk;
 
 use super::JobDone;
 use crate::planted;
-use crate::snapshot_files::manifest::{CHUNKS_MAX, Chunk, Manifest, Snapshot};
+use crate::snapshot_files::manifest::{Chunk, Listing, Manifest, Snapshot};
 use crate::snapshot_files::{SnapshotError, read_chunk, write_chunks, write_manifest};
 
 /// The number of chunks, or their size, from which a group is written. Both are small, because a sync of the log may
@@ -29,9 +29,10 @@ const SKIPPED_CHUNKS_MAX: usize = 256;
 pub struct SnapshotWrite {
     /// The manifest, with the chunks that have been processed so far.
     manifest: Manifest,
+    listing: Listing,
     /// The remaining chunks of the frozen state.
     chunks: Chunks,
-    /// The indexes of the chunks so far, if the state has spilled.
+    /// The indexes of the chunks so far, if the state has layers.
     rebase: Option<Rebase>,
     /// Snapshots on the disk whose chunks can be reused.
     existing: Vec<Arc<Snapshot>>,
@@ -61,6 +62,7 @@ impl SnapshotWrite {
         let rebase = chunks.rebase();
         SnapshotWrite {
             manifest,
+            listing: Listing::new(chunks.level(), chunks.sizes()),
             chunks,
             rebase,
             existing,
@@ -74,10 +76,10 @@ impl SnapshotWrite {
         }
     }
 
-    /// Makes the write check the chunks that it reuses. The state in memory may be their last good copy. A state that
-    /// has spilled has no other copy with which to replace them.
+    /// Makes the write check the chunks that it reuses, unless it skips them. The state in memory may be their last good
+    /// copy. A state that has spilled has no other copy with which to replace them.
     pub(crate) fn verify_reused_chunks(&mut self) {
-        self.verifies = self.rebase.is_none();
+        self.verifies = !self.chunks.has_spilled();
     }
 
     /// Takes the errors of the chunks that could not be reused after all. The write replaces them.
@@ -109,8 +111,13 @@ impl SnapshotWrite {
     /// Skips unchanged chunks, or else encodes one. Returns false if none was left.
     fn advance(&mut self, disk: &impl Disk) -> Result<bool, SnapshotError> {
         for _ in 0..SKIPPED_CHUNKS_MAX {
-            let Some(chunk) = try_reading(|| self.skip_unchanged())? else { break };
-            self.list(chunk)?;
+            let Some(kept) = try_reading(|| self.skip_unchanged())? else { break };
+            let digest = kept.digest();
+            let bytes = self.existing.iter().find_map(|snapshot| snapshot.chunk_bytes(digest));
+            self.list(Chunk { digest, bytes: bytes.expect("two snapshots have the chunk") })?;
+            if kept.was_compared {
+                break;
+            }
         }
         if self.step_bytes > 0 {
             return Ok(true);
@@ -121,28 +128,28 @@ impl SnapshotWrite {
     }
 
     /// Returns the next chunk if it is unchanged, and intact on the disk as far as is known.
-    fn skip_unchanged(&mut self) -> Option<Chunk> {
+    fn skip_unchanged(&mut self) -> Option<KeptChunk> {
         let rebase = self.rebase.as_mut()?;
         let is_shared = |digest| self.existing.iter().filter(|snapshot| snapshot.has(digest)).count() >= 2;
         let is_reusable = |digest| is_shared(digest) && !self.damaged.contains(&digest);
         let kept = self.chunks.skip_unchanged(is_reusable)?;
         rebase.keep(&kept);
-        let digest = kept.digest();
-        let bytes = self.existing.iter().find_map(|snapshot| snapshot.chunk_bytes(digest));
-        Some(Chunk { digest, bytes: bytes.expect("two snapshots have the chunk") })
+        Some(kept)
     }
 
     /// Appends a chunk to the manifest.
     fn list(&mut self, chunk: Chunk) -> Result<(), SnapshotError> {
-        if self.manifest.chunks.len() == CHUNKS_MAX {
-            return Err(SnapshotError::TooLarge { file: self.manifest.file(), max: CHUNKS_MAX });
+        let max = self.listing.chunks_max();
+        if self.manifest.chunks.len() == max {
+            return Err(SnapshotError::TooLarge { file: self.manifest.file(), max });
         }
         self.manifest.chunks.push(chunk);
         self.step_bytes += u64::from(chunk.bytes);
         Ok(())
     }
 
-    fn finish(self, disk: &impl Disk) -> Result<JobDone, SnapshotError> {
+    fn finish(mut self, disk: &impl Disk) -> Result<JobDone, SnapshotError> {
+        self.manifest.sheet_chunks = self.listing.sheet_chunks(self.manifest.chunks.len());
         write_chunks(disk, &self.group, self.reserve)?;
         write_manifest(disk, self.manifest.file(), &self.manifest)?;
         let snapshot = Snapshot::new(self.manifest);

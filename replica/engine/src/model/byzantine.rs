@@ -154,7 +154,7 @@ impl Byzantine {
         let machine = &cx.snapshots.spec().machine;
         bft.set_log_space(space, Arc::new(FrameScreen(Arc::clone(machine))));
 
-        let capacity = report.to_signed(self.capacity);
+        let capacity = report.to_signed(self.capacity, cx.execution.summary());
         if Some(capacity) != self.capacity {
             bft.submit_report(now, Request::ReportCapacity(capacity).encode());
         }

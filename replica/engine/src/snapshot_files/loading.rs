@@ -1,5 +1,6 @@
 //! Restores the state from the chunks on the disk, at once or while they are still being fetched.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,12 +12,17 @@ use super::manifest::{Chunk, Manifest};
 use super::{MachineSpec, SnapshotError, read_chunk};
 use crate::parallel::read_ahead;
 
+/// The most chunks that wait in memory for those before them. Further ones are read back from the disk.
+const HELD_CHUNKS_MAX: usize = 24;
+
 /// A snapshot whose first chunks have been loaded.
 #[derive(Debug)]
 pub struct Loading {
     manifest: Arc<Manifest>,
     restoring: Restoring,
     loaded: usize,
+    /// Verified chunks that have just been written, and are yet to be loaded.
+    held: BTreeMap<Digest, Bytes>,
 }
 
 impl Loading {
@@ -26,7 +32,7 @@ impl Loading {
             Some((volume, resident_bytes)) => restoring.spilling(volume, *resident_bytes, manifest.bytes()),
             None => restoring,
         };
-        Loading { manifest, restoring, loaded: 0 }
+        Loading { manifest, restoring, loaded: 0, held: BTreeMap::new() }
     }
 
     /// Starts to load a snapshot from a directory that must not be written to.
@@ -45,6 +51,12 @@ impl Loading {
         &self.manifest.chunks[self.loaded..]
     }
 
+    /// Keeps chunks that a transfer has verified and written, so that loading them needs neither a read nor a hash.
+    pub(crate) fn hold(&mut self, chunks: &[(Digest, Bytes)]) {
+        let room = HELD_CHUNKS_MAX - self.held.len();
+        self.held.extend(chunks.iter().take(room).cloned());
+    }
+
     /// Loads up to `count` more chunks. After an error, the next call starts with the chunk that failed.
     pub(crate) fn advance(&mut self, disk: &impl Disk, count: usize) -> Result<(), SnapshotError> {
         self.advance_with(disk, count, |digest| read_chunk(disk, digest))
@@ -59,7 +71,11 @@ impl Loading {
     ) -> Result<(), SnapshotError> {
         let remaining = &self.manifest.chunks[self.loaded..];
         let next_chunks = &remaining[..count.min(remaining.len())];
-        let read = |chunk: &Chunk| read(chunk.digest);
+        let held = BTreeMap::from_iter(next_chunks.iter().filter_map(|chunk| self.held.remove_entry(&chunk.digest)));
+        let read = |chunk: &Chunk| match held.get(&chunk.digest) {
+            Some(bytes) => Ok(bytes.clone()),
+            None => read(chunk.digest),
+        };
         read_ahead(disk, next_chunks, read, |bytes| {
             self.restoring.chunk(bytes?).map_err(|error| restore_error(&self.manifest, error))?;
             self.loaded += 1;

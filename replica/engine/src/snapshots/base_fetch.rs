@@ -10,19 +10,19 @@ use bytes::Bytes;
 use lockstep_consensus::Moment;
 use lockstep_types::{Digest, ServiceId, Slot, SnapshotRef};
 
+use super::manifest_fetch::{Fetched, ManifestFetch};
 use super::transfer::PEER_TIMEOUT;
 use crate::jobs::Job;
 use crate::message::PeerMessage;
 use crate::output::{NEVER, OutputBuffer};
-use crate::snapshot_files::manifest::Manifest;
 
 /// The state of a manifest-only fetch.
 #[derive(Debug, Default)]
 pub(super) enum BaseFetch {
     #[default]
     Idle,
-    /// The manifest has been requested from a peer.
-    Requested { snapshot: SnapshotRef, timeout_at: Moment },
+    /// The next piece of the manifest has been requested from a peer.
+    Requested { fetch: ManifestFetch, timeout_at: Moment },
     /// The manifest is being written.
     Storing,
 }
@@ -48,26 +48,40 @@ impl BaseFetch {
     }
 
     /// Requests the manifest from one of its `holders`, which must not be empty.
-    pub fn request(&mut self, now: Moment, snapshot: SnapshotRef, holders: &BTreeSet<Slot>, out: &mut OutputBuffer) {
+    pub fn request(
+        &mut self,
+        now: Moment,
+        snapshot: SnapshotRef,
+        service: ServiceId,
+        holders: &BTreeSet<Slot>,
+        out: &mut OutputBuffer,
+    ) {
         // The choice rotates with each timeout period, so an unresponsive peer is not asked every time.
         let period = now.as_micros() / PEER_TIMEOUT;
         let turn = period % holders.len() as u64;
         let peer = holders.iter().nth(turn as usize).expect("the index is below the length");
-        *self = BaseFetch::Requested { snapshot, timeout_at: now.plus(PEER_TIMEOUT) };
+        *self =
+            BaseFetch::Requested { fetch: ManifestFetch::new(snapshot, service), timeout_at: now.plus(PEER_TIMEOUT) };
         out.send(*peer, PeerMessage::FetchChunk { digest: snapshot.manifest });
     }
 
-    /// Starts to store a peer's reply if it is the requested manifest.
-    pub fn on_reply(&mut self, digest: Digest, bytes: &Bytes, service: ServiceId, out: &mut OutputBuffer) {
-        if let BaseFetch::Requested { snapshot, .. } = *self
-            && digest == snapshot.manifest
-            && Digest::of(bytes) == digest
-            && let Ok(manifest) = Manifest::decode(bytes.clone())
-            && manifest.service == service
-            && manifest.block == snapshot.block
-        {
-            *self = BaseFetch::Storing;
-            out.start_job(Job::StoreBase(Box::new(manifest)));
+    /// Takes a peer's reply if it is the requested piece. Asks that peer for the next one, or stores the manifest.
+    pub fn on_reply(&mut self, now: Moment, from: Slot, digest: Digest, bytes: &Bytes, out: &mut OutputBuffer) {
+        let BaseFetch::Requested { fetch, timeout_at } = self else { return };
+        if digest != fetch.wanted() || Digest::of(bytes) != digest {
+            return;
+        }
+        match fetch.add(bytes.clone()) {
+            Fetched::Partly => {
+                *timeout_at = now.plus(PEER_TIMEOUT);
+                out.send(from, PeerMessage::FetchChunk { digest: fetch.wanted() });
+            }
+            Fetched::Wholly(manifest) => {
+                *self = BaseFetch::Storing;
+                out.start_job(Job::StoreBase(manifest));
+            }
+            // The next attempt follows the timeout.
+            Fetched::Invalid => {}
         }
     }
 

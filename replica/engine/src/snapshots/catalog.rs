@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use lockstep_types::{BlockRef, Digest, Height, SnapshotRef, planted};
 
 use crate::jobs::Retained;
@@ -168,9 +169,9 @@ impl Catalog {
         self.all_entries().filter(|entry| entry.condition != Condition::ManifestOnly).map(|entry| &entry.snapshot)
     }
 
-    /// The snapshot whose manifest has this digest, in any condition.
-    pub(super) fn by_manifest(&self, digest: Digest) -> Option<&Snapshot> {
-        self.all_entries().map(|entry| &*entry.snapshot).find(|snapshot| snapshot.reference.manifest == digest)
+    /// The root or the sheet with this digest, of a snapshot in any condition.
+    pub(super) fn manifest_piece(&self, digest: Digest) -> Option<&Bytes> {
+        self.all_entries().find_map(|entry| entry.snapshot.manifest_piece(digest))
     }
 
     /// The manifest of a snapshot whose chunks were all written, though some may be damaged.
@@ -254,10 +255,10 @@ impl Catalog {
         preferred.or_else(|| candidates().next_back()).map(|entry| &entry.snapshot.manifest)
     }
 
-    /// The file name and the manifest of the lowest snapshot above `height`.
-    pub fn manifest_above(&self, height: Height) -> Option<(String, &Manifest)> {
+    /// The lowest snapshot above `height`, and the file of its manifest.
+    pub fn snapshot_above(&self, height: Height) -> Option<(String, &Arc<Snapshot>)> {
         let entry = self.entries.iter().find(|entry| entry.height() > height)?;
-        Some((entry.file_name(), &entry.snapshot.manifest))
+        Some((entry.file_name(), &entry.snapshot))
     }
 
     /// The intact chunk with the lowest digest above `last`, among the chunks of all snapshots.

@@ -121,6 +121,7 @@ impl Snapshots {
             configuration: chain.configuration_above(height).clone(),
             digest: state.digest(),
             chunks: Vec::new(),
+            sheet_chunks: None,
         };
         let existing = self.catalog.with_chunks().cloned().collect();
         let damaged = self.catalog.damaged_chunks();
@@ -273,7 +274,7 @@ impl Snapshots {
             return;
         }
         if let Some(bytes) = &bytes {
-            self.base_fetch.on_reply(digest, bytes, self.spec.genesis.service, out);
+            self.base_fetch.on_reply(now, from, digest, bytes, out);
         }
         let Some(transfer) = self.fetcher.transfer_mut() else { return };
         transfer.on_reply(now, from, digest, bytes, |chunk| self.catalog.has_intact_chunk(chunk));

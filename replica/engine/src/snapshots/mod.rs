@@ -42,6 +42,7 @@ mod events;
 mod fetcher;
 mod from_peers;
 mod holds;
+mod manifest_fetch;
 mod pace;
 mod pins;
 mod poll;

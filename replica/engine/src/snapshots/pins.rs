@@ -31,6 +31,16 @@ impl SnapshotPin {
         &self.snapshot.manifest
     }
 
+    /// Returns the root of the manifest, whose digest identifies the snapshot.
+    pub fn root(&self) -> &Bytes {
+        self.manifest_piece(self.snapshot.reference.manifest).expect("a snapshot has its root")
+    }
+
+    /// Returns the root or the sheet of the manifest that has this digest.
+    pub fn manifest_piece(&self, digest: Digest) -> Option<&Bytes> {
+        self.snapshot.manifest_piece(digest)
+    }
+
     /// Returns whether the chunk is part of the snapshot.
     pub fn has(&self, chunk: Digest) -> bool {
         self.snapshot.has(chunk)

@@ -264,7 +264,7 @@ impl Snapshots {
         let suitable =
             |snapshot: SnapshotRef| heights.contains(&snapshot.block.height) && consensus.chain().holds(snapshot.block);
         if let Some((snapshot, holders)) = self.newest_on_peers(consensus, suitable) {
-            self.base_fetch.request(now, snapshot, &holders, out);
+            self.base_fetch.request(now, snapshot, self.spec.genesis.service, &holders, out);
         }
     }
 

@@ -42,13 +42,16 @@ fn fitting_share(percent: u64, snapshot_bytes: u64, disk_bytes: u64) -> u64 {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
     snapshot_bytes: u64,
-    /// The size of its runs, if it has spilled.
+    /// The size of its runs, if it has layers that can have a checkpoint.
     run_bytes: Option<u64>,
 }
 
 impl From<&Summary> for Sizes {
     fn from(state: &Summary) -> Self {
-        Sizes { snapshot_bytes: state.stats.snapshot_bytes, run_bytes: state.has_spilled.then_some(state.run_bytes) }
+        Sizes {
+            snapshot_bytes: state.stats.snapshot_bytes,
+            run_bytes: state.has_complete_layers.then_some(state.run_bytes),
+        }
     }
 }
 
@@ -215,18 +218,18 @@ impl Schedule {
     /// Returns whether `percent` of the interval has passed, measured in bytes, in blocks or in the machine's work.
     fn has_passed(&self, percent: u64, Sizes { snapshot_bytes, run_bytes }: Sizes) -> bool {
         let interval = scaled_interval(snapshot_bytes, self.disk_bytes);
-        let has_spilled = run_bytes.is_some();
+        let has_layers = run_bytes.is_some();
         if self.progress.log_bytes >= interval * percent / 100 {
             return true;
         }
-        if has_spilled && self.progress.blocks >= INTERVAL_BLOCKS_MAX * percent / 100 {
+        if has_layers && self.progress.blocks >= INTERVAL_BLOCKS_MAX * percent / 100 {
             return true;
         }
 
-        // In memory, the machine's work keeps the base interval, which bounds the time that a restart spends in it. On
-        // the disk, checkpoints bound that.
+        // The machine's work keeps the base interval, which bounds the time that a restart spends in it. With layers,
+        // checkpoints bound that.
         let work_interval = match self.base {
-            Some(base) if has_spilled => base.max(interval),
+            Some(base) if has_layers => base.max(interval),
             Some(base) => base,
             None => u64::MAX,
         };

@@ -4,7 +4,8 @@
 //! more slowly than new snapshots are taken would never finish.
 //!
 //! The calls of a state that has spilled wait for the same disk as the chunks. While they keep the executor busy, the
-//! server yields to them.
+//! server *yields* half of the time to them: it reads a few chunks, and then pauses for as long as those have taken. A
+//! fixed rate would waste a fast disk, and overload a slow one.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,7 +14,7 @@ use lockstep_consensus::Moment;
 use lockstep_types::{Digest, Height, Slot};
 
 use super::catalog::Catalog;
-use super::transfer::PEER_TIMEOUT_MAX;
+use super::transfer::{PEER_TIMEOUT, PEER_TIMEOUT_MAX};
 use crate::jobs::Job;
 use crate::message::PeerMessage;
 use crate::output::{NEVER, OutputBuffer};
@@ -24,8 +25,8 @@ const QUEUED_PER_PEER_MAX: usize = 16;
 const READS_MAX: usize = 8;
 /// The default rate limit in the Byzantine model, where a faulty peer may request data without end.
 pub(super) const BYZANTINE_BYTES_PER_SECOND: u64 = 64 << 20;
-/// The rate limit while the server yields. It still ends a transfer, however busy the service is.
-const YIELDING_BYTES_PER_SECOND: u64 = 8 << 20;
+/// The longest pause while the server yields. A peer must not take it for silence.
+const YIELDING_PAUSE_MAX: u64 = PEER_TIMEOUT / 4;
 /// The microseconds over which the executor's load is measured, and the load from which the server yields.
 const LOAD_PERIOD: u64 = 100_000;
 const YIELDING_LOAD_PERCENT: u64 = 75;
@@ -51,6 +52,8 @@ pub(super) struct Server {
     /// The start of the current period, and the executor's busy time until then.
     load_since: (Moment, u64),
     is_yielding: bool,
+    /// The time at which the reads have started that the next pause follows, and their number.
+    burst: Option<(Moment, usize)>,
 }
 
 impl Server {
@@ -82,7 +85,7 @@ impl Server {
     pub fn deadline(&self) -> Moment {
         let next_expiry = self.fetching.values().map(|(_, expiry)| *expiry).min().unwrap_or(NEVER);
         // The end of a read causes a poll, so a request that waits for one needs no timer.
-        let can_reply = !self.queue.is_empty() && self.reads < READS_MAX;
+        let can_reply = !self.queue.is_empty() && self.may_read();
         if can_reply { next_expiry.min(self.next_at) } else { next_expiry }
     }
 
@@ -99,12 +102,19 @@ impl Server {
     /// The condition of this replica and of its snapshots does not matter. A peer asks only for a digest that it has a
     /// reason to trust, and verifies the reply.
     pub fn serve(&mut self, now: Moment, catalog: &Catalog, bytes_per_second: Option<u64>, out: &mut OutputBuffer) {
+        if self.reads == 0
+            && let Some((started_at, _)) = self.burst.take()
+        {
+            let pause = now.since(started_at).min(YIELDING_PAUSE_MAX);
+            self.next_at = self.next_at.max(now.plus(pause));
+        }
+
         while now >= self.next_at
-            && self.reads < READS_MAX
+            && self.may_read()
             && let Some((to, digest)) = self.queue.pop_front()
         {
             // Manifests are served from memory, so a damaged manifest file does not matter.
-            let manifest = catalog.by_manifest(digest).map(|snapshot| snapshot.encoded.clone());
+            let manifest = catalog.manifest_piece(digest).cloned();
             let listed_size = catalog.with_chunks().find_map(|snapshot| snapshot.chunk_bytes(digest));
             let known_size = manifest.as_ref().map(|bytes| bytes.len() as u64).or(listed_size.map(u64::from));
             if known_size.is_none() {
@@ -117,7 +127,7 @@ impl Server {
             self.record_activity(now, to, digest, catalog);
 
             let size = known_size.unwrap_or(0) + std::mem::take(&mut self.uncharged_bytes);
-            let pause = match self.rate_limit(bytes_per_second) {
+            let pause = match bytes_per_second {
                 Some(rate) => size * 1_000_000 / rate.max(1),
                 None => 0,
             };
@@ -127,18 +137,19 @@ impl Server {
                 Some(bytes) => out.send(to, PeerMessage::Chunk { digest, bytes: Some(bytes) }),
                 None => {
                     self.reads += 1;
+                    if self.is_yielding {
+                        let (_, reads) = self.burst.get_or_insert((now, 0));
+                        *reads += 1;
+                    }
                     out.start_job(Job::ReadChunk { to, digest });
                 }
             }
         }
     }
 
-    /// Returns the bytes per second that apply now: the `configured` limit, or less while the server yields.
-    fn rate_limit(&self, configured: Option<u64>) -> Option<u64> {
-        if !self.is_yielding {
-            return configured;
-        }
-        Some(configured.unwrap_or(u64::MAX).min(YIELDING_BYTES_PER_SECOND))
+    fn may_read(&self) -> bool {
+        let has_full_burst = self.burst.is_some_and(|(_, reads)| reads == READS_MAX);
+        self.reads < READS_MAX && !has_full_burst
     }
 
     /// Sends a chunk that a job has read, or a refusal if the read failed.
@@ -213,12 +224,25 @@ mod tests {
     }
 
     #[test]
-    fn busy_executor_of_a_state_on_the_disk_slows_the_chunks() {
-        for (busy, reads) in [(Some(80_000), 1), (Some(70_000), READS_MAX), (None, READS_MAX)] {
-            let ((mut server, catalog, mut out), now) = (flooded(), Moment::default().plus(LOAD_PERIOD));
-            server.observe_load(now, busy);
-            server.serve(now, &catalog, None, &mut out);
-            assert_eq!(out.take().jobs.len(), reads, "{busy:?}");
+    fn busy_executor_of_a_state_on_the_disk_gets_as_much_time_as_the_reads_have_taken() {
+        let cases = [(Some(80_000), 3000, 3000), (Some(80_000), 900_000, YIELDING_PAUSE_MAX), (Some(70_000), 3000, 0)];
+        for (busy, read_time, pause) in cases.into_iter().chain([(None, 3000, 0)]) {
+            let (mut server, catalog, mut out) = flooded();
+            let start = Moment::default().plus(LOAD_PERIOD);
+            server.observe_load(start, busy);
+            server.serve(start, &catalog, None, &mut out);
+            assert_eq!(out.take().jobs.len(), READS_MAX);
+
+            let end = start.plus(read_time);
+            for _ in 0..READS_MAX {
+                server.send_chunk(PEER, Digest::of(CHUNK), Some(CHUNK.into()), &mut out);
+                server.serve(end, &catalog, None, &mut out);
+            }
+            if pause > 0 {
+                assert_eq!((out.take().jobs.len(), server.deadline()), (0, end.plus(pause)));
+                server.serve(end.plus(pause), &catalog, None, &mut out);
+            }
+            assert_eq!(out.take().jobs.len(), READS_MAX, "{busy:?}");
         }
     }
 

@@ -214,11 +214,6 @@ impl Snapshots {
         self.catalog.manifests().next_back().map_or(BlockRef::GENESIS, |(manifest, _)| manifest.block)
     }
 
-    /// The size of the newest snapshot.
-    pub fn newest_bytes(&self) -> u64 {
-        self.catalog.manifests().next_back().map_or(0, |(manifest, _)| manifest.bytes())
-    }
-
     /// Stops using the newest snapshot, because the log does not reach it.
     ///
     /// Either the process stopped between installing the snapshot and recording it in the log, or the log is damaged.

@@ -3,7 +3,7 @@
 //! The automatic quota uses the size of the file system, not that of the claim. A size that the storage does not
 //! enforce is no risk, and applying it would restrict services that work today.
 
-use lockstep_types::quota::{MEMORY_PER_TABLE_BYTE, STATE_BYTES_MAX, STATE_PER_MEMORY_BYTE};
+use lockstep_types::quota::{MEMORY_PER_TABLE_BYTE, STATE_BYTES_MAX, STATE_PER_MEMORY_BYTE, UNSHEETED_STATE_BYTES_MAX};
 use lockstep_types::{Capacity, FeatureLevel};
 
 use super::Resources;
@@ -52,6 +52,22 @@ impl ReplicaCapacity {
         }
     }
 
+    /// Returns the part of this capacity that the snapshots of a state can hold.
+    ///
+    /// The limit of the earlier levels applies only to a state that is near it. A new service may be about to import
+    /// more, which raises its level, and a replica that has lost its state does not know the level.
+    pub(super) fn for_snapshots_of(self, level: FeatureLevel, state_bytes: u64) -> Self {
+        if level >= FeatureLevel::SHEETS || state_bytes < UNSHEETED_STATE_BYTES_MAX / 2 {
+            return self;
+        }
+        ReplicaCapacity { state_bytes: self.state_bytes.min(UNSHEETED_STATE_BYTES_MAX), ..self }
+    }
+
+    /// Like [`Self::for_snapshots_of`].
+    pub(super) fn for_state(self, state: &Summary) -> Self {
+        self.for_snapshots_of(state.level, state.stats.state_bytes)
+    }
+
     /// Returns the size at which a state must stop, once it is near that size. The ceiling applies below
     /// [`FeatureLevel::LARGE_STATES`], where one request of a machine with large writes can hold the whole state in
     /// memory.
@@ -96,8 +112,8 @@ impl ReplicaCapacity {
     ) -> Capacity {
         let ReplicaCapacity { state_bytes: capacity, table_bytes } = self;
         let Some(logged) = logged else {
-            // A state that grew without a quota keeps space to grow.
-            let floor_bytes = (state_bytes + state_bytes / 4).min(STATE_BYTES_MAX);
+            // A state that grew without a quota keeps space to grow. Its service is at an early level.
+            let floor_bytes = (state_bytes + state_bytes / 4).min(UNSHEETED_STATE_BYTES_MAX);
             let floor_bytes = if floor_bytes > capacity { floor_bytes } else { 0 };
             return Capacity { state_bytes: capacity, floor_bytes, table_bytes, disk_low };
         };
@@ -118,10 +134,7 @@ impl ReplicaCapacity {
 
 #[cfg(test)]
 mod tests {
-    use lockstep_machine::ChunkSizes;
-
     use super::*;
-    use crate::snapshot_files::manifest::CHUNKS_MAX;
 
     fn in_mib(memory: Option<u64>, disk: u64, segment: u64) -> (u64, u64) {
         let resources = Resources {
@@ -150,10 +163,15 @@ mod tests {
     }
 
     #[test]
-    fn capacity_of_a_large_machine_fits_in_a_snapshot() {
-        let (state_mib, _) = in_mib(Some(256 << 10), 1 << 20, 64);
-        let snapshot_bytes = CHUNKS_MAX * ChunkSizes::default().cut;
-        assert!((snapshot_bytes / 2..snapshot_bytes).contains(&((state_mib * MIB) as usize)), "{state_mib} MiB");
+    fn earlier_level_limits_only_a_state_that_is_near_its_limit() {
+        let in_gib = |disk: u64, level, state: u64| {
+            let resources = Resources { disk_total_bytes: disk << 30, ..Resources::default() };
+            ReplicaCapacity::of(&resources, 0, false).for_snapshots_of(level, state << 30).state_bytes >> 30
+        };
+        assert_eq!(in_gib(300, FeatureLevel::BASE, 0), 100);
+        assert_eq!(in_gib(300, FeatureLevel::LARGE_STATES, 8), 15);
+        assert_eq!(in_gib(300, FeatureLevel::SHEETS, 8), 100);
+        assert_eq!(in_gib(300 << 10, FeatureLevel::SHEETS, 8), 1024);
     }
 
     #[test]
@@ -162,7 +180,7 @@ mod tests {
         assert_eq!(own.to_log(None, 500, true, false).quota_bytes(), 1000);
         let first = own.to_log(None, 2000, true, false);
         assert_eq!(first.quota_bytes(), 2500);
-        assert_eq!(own.first_quota_bytes(STATE_BYTES_MAX - 1), STATE_BYTES_MAX);
+        assert_eq!(own.first_quota_bytes(UNSHEETED_STATE_BYTES_MAX - 1), UNSHEETED_STATE_BYTES_MAX);
         assert_eq!(own.to_log(Some(first), 2500, true, false), first, "the quota does not follow the state");
         assert_eq!(own.to_log(Some(first), 501, true, false), first);
         assert_eq!(own.to_log(Some(first), 500, true, false).quota_bytes(), 1000);

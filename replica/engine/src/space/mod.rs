@@ -105,8 +105,8 @@ pub struct SpaceReport {
 
 impl SpaceReport {
     /// Returns the capacity that a member of a Byzantine service should sign, given the one that it has signed before.
-    pub(crate) fn to_signed(self, signed: Option<Capacity>) -> Capacity {
-        self.capacity.to_log(signed, 0, true, self.level > DiskLevel::Normal)
+    pub(crate) fn to_signed(self, signed: Option<Capacity>, state: &Summary) -> Capacity {
+        self.capacity.for_state(state).to_log(signed, 0, true, self.level > DiskLevel::Normal)
     }
 }
 
@@ -366,7 +366,7 @@ impl Space {
         disk_low: bool,
         consensus: &impl ConsensusView,
     ) -> Option<Capacity> {
-        let mut smallest = self.smallest()?;
+        let mut smallest = self.smallest()?.for_state(state);
         // Logging the first capacity raises the feature level, which rules out a rollback to the previous release.
         let pending_bytes = queued_bytes + self.recent.bytes_above(state.applied);
         let is_needed = state.level >= FeatureLevel::QUOTAS || disk_low || smallest.is_near(state, pending_bytes);
@@ -389,7 +389,7 @@ impl Space {
         supports_quotas: impl Fn() -> bool,
         consensus: &impl ConsensusView,
     ) -> Option<Admission> {
-        let smallest = self.smallest()?;
+        let smallest = self.smallest()?.for_state(state);
         self.unlogged.observe(state, consensus.chain().head().height);
         let admission = self.unlogged.admission(smallest, state, self.recent.bytes_above(state.applied));
         if admission == Admission::Open || supports_quotas() {
@@ -422,6 +422,7 @@ impl Space {
 
     pub fn usage(&self, state: &Summary, supports_quotas: bool) -> Usage {
         let unlogged = |smallest: ReplicaCapacity| {
+            let smallest = smallest.for_state(state);
             if supports_quotas {
                 smallest.first_quota_bytes(state.stats.state_bytes)
             } else {
@@ -432,7 +433,7 @@ impl Space {
             quota_bytes: state.quota.bytes().or(self.smallest().map(unlogged)),
             is_quota_logged: state.quota.bytes().is_some(),
             quota_automatic: state.quota.explicit.is_none(),
-            capacity_bytes: self.own.map(|(_, report)| report.capacity.state_bytes),
+            capacity_bytes: self.own.map(|(_, report)| report.capacity.for_state(state).state_bytes),
             resources: self.own.map(|(resources, _)| resources),
             disk_low: self.own.is_some_and(|(_, report)| report.level > DiskLevel::Normal),
             disk_exhausted: self.own.is_some_and(|(_, report)| report.level == DiskLevel::Exhausted),

@@ -1,8 +1,9 @@
-//! Writes and opens the checkpoint, from which a state that has spilled restarts without reading its files.
+//! Writes and opens the checkpoint, from which a state that has layers restarts without reading its files.
 //!
 //! The state is copied when it is sealed. Once the sealed trees are runs and the log has the block, that copy is the
 //! next checkpoint. A seal is due after a fixed time of execution, because neither the size of the blocks nor their
-//! steps tell how long a replay would wait for the disk.
+//! steps tell how long a replay would wait for the disk. A mirrored state also counts its blocks, because the consensus
+//! thread executes those of a built-in machine without measuring the time.
 //!
 //! Nothing depends on a checkpoint. The log is compacted only for snapshots, so a start can always do without it. It
 //! must only never bring back a state that the replica has doubted: it is removed at a halt, ignored while there is a
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use lockstep_consensus::Moment;
 use lockstep_machine::{Checkpoint, ChunkSizes, Executor, Replacement, Restoring, Retired, Volume};
 use lockstep_types::codec::{Reader, Writer};
-use lockstep_types::{BlockRef, planted};
+use lockstep_types::{BlockRef, Height, planted};
 use lockstep_wal::Disk;
 
 use super::{RETRY, Situation};
@@ -30,6 +31,9 @@ use crate::snapshot_files::packs::file_name;
 
 /// The name of the file in the data directory.
 pub const FILE: &str = "checkpoint";
+
+/// The blocks between two seals of a mirrored state.
+const MIRRORED_BLOCKS_MAX: u64 = 8192;
 
 /// A state that is wholly in its files, and its last block.
 #[derive(Debug)]
@@ -101,8 +105,9 @@ pub(crate) struct Checkpoints {
     file: File,
     /// The state as of the last seal, until it is written.
     next: Option<Box<Executor>>,
-    /// The lineage of the state at the last seal, and the time of execution until then.
+    /// The lineage of the state at the last seal, its height, and the time of execution until then.
     sealed_lineage: Option<u64>,
+    sealed_height: Height,
     sealed_busy_time: u64,
     /// Whether the state has dropped files since the last checkpoint, which only that one keeps in use.
     is_outdated: bool,
@@ -134,6 +139,7 @@ impl Checkpoints {
             file,
             next: None,
             sealed_lineage: opened.and_then(Executor::lineage),
+            sealed_height: opened.map_or(Height::ZERO, Executor::applied),
             sealed_busy_time: 0,
             is_outdated: false,
             was_opened: opened.is_some(),
@@ -147,18 +153,20 @@ impl Checkpoints {
     /// Returns whether the state should be sealed for the sake of a checkpoint.
     #[inline]
     pub(super) fn is_due(&self, state: &Executor, situation: &Situation<'_, impl ConsensusView>) -> bool {
-        if !state.has_spilled() || situation.is_halted || self.next.is_some() {
+        if !state.has_complete_layers() || situation.is_halted || self.next.is_some() {
             return false;
         }
         self.is_outdated
             || state.lineage() != self.sealed_lineage
             || situation.busy_time - self.sealed_busy_time >= self.interval
+            || (state.is_mirrored() && state.applied().above(self.sealed_height) >= MIRRORED_BLOCKS_MAX)
     }
 
     pub(super) fn on_sealed(&mut self, state: &Executor, situation: &Situation<'_, impl ConsensusView>) {
         self.sealed_lineage = state.lineage();
+        self.sealed_height = state.applied();
         self.sealed_busy_time = situation.busy_time;
-        self.next = Some(Box::new(state.share()));
+        self.next = state.share_layers().map(Box::new);
     }
 
     /// Takes a table that a compaction of this level has written, or else a snapshot.

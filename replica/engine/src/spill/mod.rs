@@ -1,18 +1,21 @@
 //! Bounds the memory of the state by moving it to the disk (`lockstep_machine`'s module `store` has the layout).
 //!
-//! A state that fits stays in memory, and this component does nothing. Beyond that, it seals the recent writes whenever
-//! they reach their limit, and runs the compactions that follow as jobs. Each level has at most one, and their steps
-//! take turns, so a merge of gigabytes does not hold up the tree that is waiting in memory. Each seal also leads to a
-//! [`checkpoint`].
+//! This component does nothing for a small state. A larger one has layers, because it has outgrown the memory or has a
+//! [`mirror`]. The component then seals the recent writes whenever they reach their limit, and runs the compactions that
+//! follow as jobs. Each level has at most one, and their steps take turns, so a merge of gigabytes does not hold up the
+//! writes that are waiting in memory. Each seal also leads to a [`checkpoint`].
 
 pub(crate) mod checkpoint;
+mod mirror;
 
 use std::sync::Arc;
 
 use lockstep_consensus::Moment;
-use lockstep_machine::{COMPACTION_LEVELS, Compacted, Executor, FileId, Replacement, Retired, SpillOptions, Volume};
+use lockstep_machine::{COMPACTION_LEVELS, Compacted, Executor, FileId, Replacement, Retired};
+use lockstep_machine::{SpillOptions, Volume, WarmUp};
 
 use checkpoint::Checkpoints;
+use mirror::{Change, Conditions, Mirror};
 
 use crate::consensus::ConsensusView;
 use crate::execution::Summary;
@@ -32,8 +35,10 @@ const STUCK_FACTOR: u64 = 3;
 pub struct SpillStatus {
     /// The memory of the entries, apart from caches. Those of a state that has spilled are its recent writes.
     pub resident_bytes: u64,
-    /// Whether the state has outgrown the memory.
+    /// Whether the state is read from the disk, because it has outgrown the memory or is still warming up.
     pub has_spilled: bool,
+    /// Whether the disk has the state in a form that can have a checkpoint.
+    pub has_complete_layers: bool,
     /// The size of the runs on the disk.
     pub run_bytes: u64,
     /// The reads of the state's files since the start.
@@ -65,6 +70,7 @@ pub(crate) struct Spill {
     /// The packs to remove, and the earliest time for that.
     unused_packs: Vec<u64>,
     remove_at: Moment,
+    mirror: Mirror,
     pub checkpoints: Checkpoints,
 }
 
@@ -90,6 +96,7 @@ impl Spill {
             finished: Vec::new(),
             unused_packs: packs,
             remove_at: Moment::default(),
+            mirror: Mirror::default(),
             checkpoints,
         }
     }
@@ -99,21 +106,24 @@ impl Spill {
     }
 
     pub fn status(&self, state: &Summary) -> SpillStatus {
-        let Summary { recent_bytes: resident_bytes, has_spilled, run_bytes, .. } = *state;
-        SpillStatus { resident_bytes, has_spilled, run_bytes, reads: self.volume.reads() }
+        let Summary { recent_bytes: resident_bytes, has_spilled, has_complete_layers, run_bytes, .. } = *state;
+        SpillStatus { resident_bytes, has_spilled, has_complete_layers, run_bytes, reads: self.volume.reads() }
     }
 
-    /// Returns whether blocks must wait, because the disk is slower than their writes.
+    /// Returns whether blocks must wait, because the disk is slower than their writes, or for a step of a warm-up.
     ///
     /// They wait longer for a disk that refuses the runs. It is usually full, and only blocks can delete from it. The
     /// leader refuses growth by then, but a replica that replays or lags would apply all that it has.
     #[inline]
     pub fn holds_blocks(&self, state: &Summary) -> bool {
-        match self.levels[0] {
+        let SpillOptions { resident_bytes, recent_bytes, .. } = self.options;
+        let awaits_disk = match self.levels[0] {
             Level::Idle => false,
-            Level::Running => state.recent_bytes > self.options.recent_bytes,
+            Level::Running if state.has_spilled => state.recent_bytes > recent_bytes,
+            Level::Running => state.journal_bytes > recent_bytes || state.recent_bytes > resident_bytes,
             Level::PausedUntil(_) => self.is_stuck(state),
-        }
+        };
+        awaits_disk || self.mirror.holds_blocks(state.journal_bytes > recent_bytes)
     }
 
     /// Returns whether even deletes must be refused, because neither the disk nor the memory can take their tombstones.
@@ -176,7 +186,17 @@ impl Spill {
         self.levels[level] = Level::PausedUntil(now.plus(RETRY));
     }
 
-    /// Takes the base that a new snapshot gives a state that has spilled.
+    /// Takes the result of a step of the warm-up, which is `None` if a file has failed.
+    pub fn on_warmed_up(&mut self, warm_up: Option<Box<WarmUp>>) {
+        self.mirror.on_step(warm_up);
+    }
+
+    /// Notes that a file of the volume cannot be read.
+    pub fn on_fault(&mut self) {
+        self.mirror.on_fault();
+    }
+
+    /// Takes the base that a new snapshot gives a state that has layers.
     pub fn on_snapshot_taken(&mut self, bases: Vec<Replacement>) {
         self.finished.extend(bases.into_iter().map(|base| (None, base)));
     }
@@ -220,21 +240,75 @@ impl Spill {
         }
         self.checkpoints.poll(now, executor, situation, out);
 
-        let is_full = executor.recent_bytes() > self.options.seal_bytes(executor);
-        let wants_seal = is_full || self.checkpoints.is_due(executor, situation);
-        // The writes of the previous seal must have become a run first.
-        let seals = wants_seal && self.levels[0] == Level::Idle && executor.compaction(0).is_none();
-        if seals {
-            executor.seal(&self.volume);
-            self.checkpoints.on_sealed(executor, situation);
+        let small_bytes = self.options.resident_bytes.min(self.options.mirror_bytes);
+        if !executor.has_layers() && executor.recent_bytes() < small_bytes && self.mirror.is_idle() {
+            return has_new_tables;
+        }
+        let has_changed_form = self.poll_mirror(now, executor, situation, out);
+        let has_sealed = self.seal_if_due(executor, situation, out);
+        if has_sealed {
             self.checkpoints.poll(now, executor, situation, out);
         }
-        if executor.has_spilled() {
-            // A merge needs space for its inputs twice, so it waits while the disk is tight.
-            let level_count = if situation.is_disk_tight { 1 } else { COMPACTION_LEVELS };
-            self.start_compactions(executor, level_count, out);
+        // A merge needs space for its inputs twice, so it waits while the disk is tight.
+        let level_count = if situation.is_disk_tight { 1 } else { COMPACTION_LEVELS };
+        self.start_compactions(executor, level_count, out);
+        has_new_tables || has_changed_form || has_sealed
+    }
+
+    /// Starts, continues or ends the mirror and the warm-up. Returns whether that has changed the state.
+    fn poll_mirror(
+        &mut self,
+        now: Moment,
+        executor: &mut Executor,
+        situation: &Situation<'_, impl ConsensusView>,
+        out: &mut OutputBuffer,
+    ) -> bool {
+        // The refusal was that of layers which are gone.
+        self.is_refused &= executor.has_layers();
+        let conditions = Conditions {
+            options: &self.options,
+            volume: &self.volume,
+            is_disk_tight: situation.is_disk_tight,
+            is_halted: situation.is_halted,
+            is_refused: self.is_refused,
+        };
+        let change = self.mirror.poll(now, executor, conditions, out);
+        if change == Change::WarmedUp {
+            self.checkpoints.on_sealed(executor, situation);
         }
-        has_new_tables || seals
+        change != Change::None
+    }
+
+    /// Sets the recent writes aside for a run, if they or a checkpoint call for that. Returns whether it has.
+    fn seal_if_due(
+        &mut self,
+        executor: &mut Executor,
+        situation: &Situation<'_, impl ConsensusView>,
+        out: &mut OutputBuffer,
+    ) -> bool {
+        let is_full = executor.recent_bytes() > self.options.seal_bytes(executor);
+        // A restart replays the journal on the disk, which is slower than the execution in memory has been.
+        let has_long_journal = executor.is_mirrored() && executor.journal_bytes() > self.options.recent_bytes / 2;
+        let wants_seal = is_full || has_long_journal || self.checkpoints.is_due(executor, situation);
+        // The writes of the previous seal must have become a run first.
+        let seals = wants_seal && self.levels[0] == Level::Idle && executor.compaction(0).is_none();
+        if !seals {
+            return false;
+        }
+
+        if executor.has_spilled() {
+            executor.seal(&self.volume);
+        } else if is_full && !has_long_journal {
+            self.mirror.on_outgrown();
+            // A mirrored state drops its tree here. The copy frees it in the background.
+            out.start_job(Job::Discard(Box::new(executor.share())));
+            executor.seal(&self.volume);
+        } else {
+            // A full state spills after this run. Doing that now would sort a long journal on the consensus thread.
+            executor.seal_mirror();
+        }
+        self.checkpoints.on_sealed(executor, situation);
+        true
     }
 
     /// Puts the finished tables into the state in place of their inputs. Returns whether there were any.

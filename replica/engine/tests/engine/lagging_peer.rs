@@ -58,7 +58,13 @@ impl Service {
     fn start(model: FaultModel) -> Service {
         let sizes = VolumeSizes { page: 512, part: 1024, pack: 4096, cache: 0, gap: 1 };
         let options = EngineOptions {
-            spill: SpillOptions { resident_bytes: 2000, recent_bytes: 1000, sizes, memory_bytes: None },
+            spill: SpillOptions {
+                resident_bytes: 2000,
+                mirror_bytes: u64::MAX,
+                recent_bytes: 1000,
+                sizes,
+                memory_bytes: None,
+            },
             wal: lockstep_wal::Options { segment_bytes: 64 << 10 },
             chunks: ChunkSizes { cut: 1024, max: 4096 },
             block_bytes: 8 << 10,

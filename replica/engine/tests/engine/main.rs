@@ -23,6 +23,7 @@ mod lagging_peer;
 mod leadership;
 mod log;
 mod log_recovery;
+mod mirror;
 mod newer_format;
 mod piece_repair;
 mod quota;

@@ -156,11 +156,11 @@ fn manifest_of_a_newer_format_is_refused() {
     // The fixture's manifest has no digest, so rewrite it with one.
     let manifest = Manifest::from_file(fs::read(folder.path().join(&file)).unwrap()).unwrap();
     fs::write(folder.path().join(&file), manifest.to_file()).unwrap();
-    rewrite_sealed(&folder.path().join(&file), |bytes| bytes[0] = 2);
+    rewrite_sealed(&folder.path().join(&file), |bytes| bytes[0] = 3);
     assert_eq!(
         refusal(folder.path()),
         format!(
-            "{file} has format version 2, and this release reads up to 1; the replica stops and keeps its data: \
+            "{file} has format version 3, and this release reads up to 2; the replica stops and keeps its data: \
              run the release that wrote it, or a newer one"
         )
     );

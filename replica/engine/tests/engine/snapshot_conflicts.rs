@@ -67,7 +67,8 @@ fn until_repaired(group: &mut Group, replicas: &[u32], correct: &[u8]) {
 #[test]
 fn replicas_with_different_snapshots_stop_and_the_correct_value_wins() {
     let sizes = VolumeSizes { page: 512, part: 1024, pack: 4096, cache: 0, gap: 1 };
-    let spill = SpillOptions { resident_bytes: 2000, recent_bytes: 1000, sizes, memory_bytes: None };
+    let spill =
+        SpillOptions { resident_bytes: 2000, mirror_bytes: u64::MAX, recent_bytes: 1000, sizes, memory_bytes: None };
     let on_disk = EngineOptions { spill, chunks: ChunkSizes { cut: 1024, max: 4096 }, ..EngineOptions::default() };
     for options in [EngineOptions::default(), on_disk] {
         for (voters, wrong) in [(3, 0), (3, 1), (5, 0), (5, 2)] {

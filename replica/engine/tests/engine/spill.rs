@@ -27,7 +27,7 @@ fn filled(replicas: u32) -> Group {
 
 fn filled_within(replicas: u32, memory_bytes: Option<u64>) -> Group {
     let sizes = VolumeSizes { page: 512, part: 1024, pack: 4096, cache: 0, gap: 1 };
-    let spill = SpillOptions { resident_bytes: 2000, recent_bytes: 1000, sizes, memory_bytes };
+    let spill = SpillOptions { resident_bytes: 2000, mirror_bytes: u64::MAX, recent_bytes: 1000, sizes, memory_bytes };
     let chunks = ChunkSizes { cut: 1024, max: 4096 };
     let mut group = Group::start_with(replicas, EngineOptions { spill, chunks, ..EngineOptions::default() });
     fill(&mut group);
@@ -334,7 +334,8 @@ fn is_chunk(file: &str) -> bool {
 /// Returns three replicas whose log is too short for periodic snapshots.
 fn without_periodic_snapshots() -> Group {
     let sizes = VolumeSizes { page: 512, part: 1024, pack: 4096, cache: 0, gap: 1 };
-    let spill = SpillOptions { resident_bytes: 2000, recent_bytes: 1000, sizes, memory_bytes: None };
+    let spill =
+        SpillOptions { resident_bytes: 2000, mirror_bytes: u64::MAX, recent_bytes: 1000, sizes, memory_bytes: None };
     let snapshots = SnapshotOptions { scaling_interval: 4000, ..SnapshotOptions::default() };
     let mut group = Group::stopped(3, EngineOptions { spill, snapshots, ..EngineOptions::default() });
     group.genesis.snapshot_bytes = 1 << 30;
@@ -382,7 +383,8 @@ fn runs_cause_snapshots_and_an_idle_service_returns_the_space_of_deleted_data() 
 /// Returns stopped replicas that take no snapshot by themselves.
 fn with_small_segments(replicas: u32) -> Group {
     let sizes = VolumeSizes { page: 512, part: 1024, pack: 4096, cache: 0, gap: 1 };
-    let spill = SpillOptions { resident_bytes: 2000, recent_bytes: 1000, sizes, memory_bytes: None };
+    let spill =
+        SpillOptions { resident_bytes: 2000, mirror_bytes: u64::MAX, recent_bytes: 1000, sizes, memory_bytes: None };
     let (wal, chunks) = (lockstep_wal::Options { segment_bytes: 64 << 10 }, ChunkSizes { cut: 1024, max: 4096 });
     let options = EngineOptions { spill, wal, chunks, block_bytes: 8 << 10, ..EngineOptions::default() };
     let mut group = Group::stopped(replicas, options);

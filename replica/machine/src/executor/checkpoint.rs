@@ -3,7 +3,7 @@
 //!
 //! It has the chunks of the head and of the sessions as in a snapshot, the layout of both stores, and the sums over the
 //! system tables. Only the replica that wrote it reads it, and a snapshot and the log can replace it. A release
-//! therefore ignores every format but its own and the previous one, which spares an upgrade that replay.
+//! therefore ignores every format but its own and that of the previous release, which spares an upgrade that replay.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::snapshot::{ChunkSizes, Restoring};
 use crate::store::{FrozenStore, Layout, Store, Volume, try_reading};
 
 /// Raise it with any change to this encoding, to that of a pack, or to the way in which a sum is counted.
-const FORMAT: u16 = 2;
+const FORMAT: u16 = 3;
 
 /// Keeps the files of a checkpoint in use.
 #[derive(Debug)]

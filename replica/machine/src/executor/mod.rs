@@ -10,6 +10,7 @@ mod filter;
 mod hints;
 mod import;
 mod keyed;
+mod mirror;
 mod ordered_reads;
 mod reader;
 pub(crate) mod repair;
@@ -37,6 +38,7 @@ use callers::Callers;
 pub use checkpoint::Checkpoint;
 pub use council::AwaitedCode;
 use filter::{Batch, command_indices, merge_outcomes};
+pub use mirror::WarmUp;
 pub use reader::{QueryState, StateReader};
 use run::{Activation, Instances, Run, Tally, Work};
 pub use spill::{Scratch, SpillOptions};
@@ -62,7 +64,7 @@ pub const STEPS_PER_LOG_BYTE: u64 = 128;
 /// The log between two snapshots of a large state, in percent of its size. More would lengthen a replay, and less would
 /// raise the disk writes.
 pub const INTERVAL_PERCENT: u64 = 70;
-/// The blocks between two snapshots of a state on the disk. Each block in the log takes about 100 bytes of memory.
+/// The blocks between two snapshots of a state with layers. Each block in the log takes about 100 bytes of memory.
 pub const INTERVAL_BLOCKS_MAX: u64 = 1 << 18;
 /// The maximum number of timers that fire in one block.
 pub const TIMERS_PER_BLOCK: usize = 1024;
@@ -357,6 +359,8 @@ impl Executor {
         self.counters.answered_from_table += u64::from(answered_from_table);
         self.counters.evictions += evicted.len() as u64;
         self.digest = digest::next(self.digest, hash, self.store.writes(), &outcomes, &evicted, &self.system);
+        self.store.end_block();
+        self.system.store.end_block();
         self.applied = header.height;
         let snapshot_point = self.count_toward_snapshot(commands, &outcomes, tally.steps);
         let Tally { steps, failed_timers, .. } = tally;

@@ -13,14 +13,17 @@ use crate::store::{Volume, VolumeSizes};
 
 /// The most memory for recent writes. More would hardly reduce the merges.
 const RECENT_BYTES_MAX: u64 = 64 << 20;
-/// The most memory for filters, indexes and pages. The kernel's page cache uses what is left.
-const CACHE_BYTES_MAX: u64 = 1 << 30;
+/// The size from which a state restarts from a checkpoint. A smaller one loads its snapshot and replays its log within
+/// about two seconds, and is spared the writing of runs.
+const MIRROR_BYTES: u64 = 256 << 20;
 
 /// The memory of a state. It may differ between the replicas of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpillOptions {
     /// The memory up to which the whole state stays there.
     pub resident_bytes: u64,
+    /// The memory from which such a state is written to the disk too.
+    pub mirror_bytes: u64,
     /// The memory of the recent writes of a larger state. As much again may be on its way to the disk.
     pub recent_bytes: u64,
     /// The sizes of its files and of their cache.
@@ -33,8 +36,14 @@ impl SpillOptions {
     /// Returns the options for a process with this memory limit, if it has one.
     pub fn within(memory_bytes: Option<u64>) -> Self {
         let sizes = VolumeSizes::default();
-        SpillOptions { resident_bytes: u64::MAX, recent_bytes: RECENT_BYTES_MAX, sizes, memory_bytes }
-            .with_room_for_instance(0)
+        let unlimited = SpillOptions {
+            resident_bytes: u64::MAX,
+            mirror_bytes: MIRROR_BYTES,
+            recent_bytes: RECENT_BYTES_MAX,
+            sizes,
+            memory_bytes,
+        };
+        unlimited.with_room_for_instance(0)
     }
 
     /// Returns the options that leave room for code whose instances may have this much memory.
@@ -50,11 +59,15 @@ impl SpillOptions {
         let left_by_largest_call = rest.saturating_sub(call_bytes);
         // The limits of the code may exceed the memory, and the state still needs some.
         let share = third.min(left_by_largest_call).max(memory / 16);
+        let recent_bytes = (share / 5).min(RECENT_BYTES_MAX);
+        // The eighth is for the idempotency keys, the events and the code.
+        let available = share + memory / 8;
+        // A mirrored state also has a journal, and another one on its way to the disk.
+        let beside_journals = available.saturating_sub(2 * recent_bytes);
         SpillOptions {
-            // The eighth is for the idempotency keys, the events and the code.
-            resident_bytes: share + memory / 8,
-            recent_bytes: (share / 5).min(RECENT_BYTES_MAX),
-            sizes: VolumeSizes { cache: (share / 5 * 3).min(CACHE_BYTES_MAX) as usize, ..self.sizes },
+            resident_bytes: beside_journals.max(available.min(self.mirror_bytes)),
+            recent_bytes,
+            sizes: VolumeSizes { cache: (share / 5 * 3) as usize, ..self.sizes },
             ..self
         }
     }
@@ -119,6 +132,12 @@ impl Executor {
         self.store.has_spilled()
     }
 
+    /// Returns whether the state has spilled or is mirrored.
+    #[inline]
+    pub fn has_layers(&self) -> bool {
+        self.has_spilled() || self.is_mirrored()
+    }
+
     /// Returns the approximate memory of the writes since the last [seal](Self::seal), or of all entries before that.
     pub fn recent_bytes(&self) -> u64 {
         self.stores().iter().map(|store| store.recent_bytes()).sum()
@@ -134,12 +153,13 @@ impl Executor {
         self.stores().iter().map(|store| store.run_bytes()).sum()
     }
 
-    /// Returns a number that tells this state and its copies from others on its volume, once it has spilled.
+    /// Returns a number that tells this state and its copies from others on its volume, once it has layers.
     pub fn lineage(&self) -> Option<u64> {
         self.store.lineage()
     }
 
-    /// Sets the recent writes aside for a compaction of level 0, in constant time.
+    /// Sets the recent writes aside for a compaction of level 0. A state in memory spills. That takes constant time,
+    /// except that a mirrored one sorts its journal.
     pub fn seal(&mut self, volume: &Arc<Volume>) {
         self.store.seal(volume);
         self.system.store.seal(volume);
@@ -186,6 +206,6 @@ mod tests {
         assert_eq!(in_mib(512, 64), [202, 27, 83]);
         assert_eq!(in_mib(256, 64), [64, 6, 19]);
         assert_eq!(in_mib(64, 1024), [12, 0, 2], "the limit of the code exceeds the memory");
-        assert_eq!(in_mib(65_536, 64), [30_005, 64, 1024]);
+        assert_eq!(in_mib(65_536, 64), [29_877, 64, 13_087]);
     }
 }

@@ -52,7 +52,7 @@ impl Bases {
     }
 }
 
-/// The new base for a state that has spilled, while its snapshot is being written.
+/// The new base for a state that has layers, while its snapshot is being written.
 #[derive(Debug)]
 pub struct Rebase {
     bases: Bases,
@@ -62,7 +62,7 @@ pub struct Rebase {
 }
 
 impl Chunks {
-    /// Starts a new base, if the state has spilled.
+    /// Starts a new base, if the state has layers.
     pub fn rebase(&self) -> Option<Rebase> {
         let (volume, store) = self.frozen.store.target_of_base()?;
         let (_, system) = self.frozen.system.target_of_base()?;

@@ -20,7 +20,7 @@
 //! The service's feature level selects the format, so replicas of different releases write the same chunks.
 //!
 //! Chunk boundaries are content-defined (see `chunker`), so consecutive snapshots of a large store share most chunks.
-//! Format 7 has a new rule for them. From then on, a state that has spilled skips its unchanged chunks unread.
+//! Format 7 has a new rule for them. From then on, a state that has layers skips its unchanged chunks unread.
 
 mod base;
 mod chunker;
@@ -50,6 +50,9 @@ use crate::store::{BaseParts, FrozenStore, KeptPart, Scan, Store, Stored, Value}
 
 /// The newest version of the chunk format.
 const FORMAT: u16 = FeatureLevel::LATEST.get();
+
+/// The most unchanged entries, on average, that one snapshot compares with the memory.
+const COMPARED_BYTES: u64 = 1 << 30;
 
 const HEAD: u8 = 1;
 const SESSIONS: u8 = 2;
@@ -97,6 +100,18 @@ impl Frozen {
     /// Returns the chunks of the head and of the sessions.
     pub(crate) fn first_chunks(self, sizes: ChunkSizes) -> Chunks {
         Frozen { store: FrozenStore::default(), system: FrozenStore::default(), ..self }.chunks(sizes)
+    }
+
+    /// Returns whether a snapshot compares an unchanged chunk with the memory. No checksum protects the entries there,
+    /// so this is what finds a flipped bit in a mirrored state.
+    fn is_sampled(&self, chunk: Digest) -> bool {
+        if self.store.has_spilled() {
+            return false;
+        }
+        let divisor = self.store.encoded_bytes().div_ceil(COMPARED_BYTES).max(1);
+        let number = |digest: Digest| u64::from(u16::from_le_bytes([digest.as_bytes()[0], digest.as_bytes()[1]]));
+        // The state's digest selects another sample for each snapshot.
+        number(chunk) % divisor == number(self.head.digest) % divisor
     }
 
     fn store_of(&self, kind: u8) -> &FrozenStore {
@@ -169,11 +184,13 @@ enum Position {
     Part(usize),
 }
 
-/// A chunk that the base of a state already has, and that was not read.
+/// A chunk that the base of a state already has, and that was not read from the disk.
 #[derive(Debug)]
 pub struct KeptChunk {
     kind: u8,
     part: KeptPart,
+    /// Whether the chunk was compared with the entries in memory, which takes as long as encoding it.
+    pub was_compared: bool,
 }
 
 impl KeptChunk {
@@ -215,17 +232,38 @@ impl Chunks {
         };
         let part = base.unchanged(number).filter(|part| has(part.chunk))?;
 
+        // A chunk that differs is encoded after all, so that the replica finds its snapshot to differ from the others.
+        let was_compared = self.frozen.is_sampled(part.chunk);
+        if was_compared && digest_of_part(kind, self.frozen.store_of(kind), base, number) != part.chunk {
+            return None;
+        }
+
         self.scan = None;
         if base.start_of(number + 1).is_some() {
             self.cursor = Cursor::Entries { kind, at: Position::Part(number + 1) };
         } else {
             self.end_section(kind);
         }
-        Some(KeptChunk { kind, part })
+        Some(KeptChunk { kind, part, was_compared })
+    }
+
+    /// Returns whether the chunks are encoded from the disk.
+    pub fn has_spilled(&self) -> bool {
+        self.frozen.store.has_spilled()
+    }
+
+    /// Returns the feature level of the state.
+    pub fn level(&self) -> FeatureLevel {
+        self.frozen.head.registers.level
+    }
+
+    /// Returns the sizes at which the chunks are cut.
+    pub fn sizes(&self) -> ChunkSizes {
+        self.sizes
     }
 
     fn boundaries(&self) -> Boundaries {
-        Boundaries::at(self.frozen.head.registers.level)
+        Boundaries::at(self.level())
     }
 
     /// Moves to the section that follows the one of this kind.
@@ -273,24 +311,23 @@ impl Chunks {
         let mut out = Writer::with_capacity(1 + store.encoded_bytes().min(usual_bytes as u64) as usize);
         out.u8(kind);
 
-        let first = match at {
-            Position::Between { next, .. } => Some(next),
-            Position::First => {
-                self.scan = store.scan(&[]);
-                None
-            }
+        // A scan continues by itself, and a tree is searched again for each chunk.
+        let (first, start) = match &at {
+            Position::Between { next, .. } => (Some(next.clone()), next.key()),
+            Position::First => (None, &[][..]),
             Position::Part(number) => {
-                let start = self.base.as_ref().and_then(|base| base.start_of(number));
-                self.scan = store.scan(start.expect("the base has the part"));
-                None
+                let start = self.base.as_ref().and_then(|base| base.start_of(*number));
+                (None, start.expect("the base has the part"))
             }
         };
+        if first.is_none() {
+            self.scan = store.scan(start);
+        }
         let chunker = Chunker::new(self.sizes, self.boundaries());
         let cut = match &mut self.scan {
             Some(scan) => fill(&mut out, chunker, first.into_iter().chain(scan).map(Cow::Owned)),
             None => {
-                let start = first.as_ref().map_or(Bound::Unbounded, |first| Bound::Included(first.key()));
-                fill(&mut out, chunker, store.range(start, Bound::Unbounded).map(|(_, entry)| entry))
+                fill(&mut out, chunker, store.range(Bound::Included(start), Bound::Unbounded).map(|(_, entry)| entry))
             }
         };
         match cut {
@@ -299,6 +336,17 @@ impl Chunks {
         }
         out.finish()
     }
+}
+
+/// Returns the digest of a chunk with the entries that belong to a part of the base.
+fn digest_of_part(kind: u8, store: &FrozenStore, base: &BaseParts, number: usize) -> Digest {
+    let start = base.start_of(number).expect("the base has the part");
+    let end = base.start_of(number + 1).map_or(Bound::Unbounded, Bound::Excluded);
+    let mut chunk = vec![kind];
+    for (_, entry) in store.range(Bound::Included(start), end) {
+        chunk.extend_from_slice(entry.record());
+    }
+    Digest::of(&chunk)
 }
 
 /// Writes the entries that fit into a chunk. Returns the position after them, unless they were the last ones.

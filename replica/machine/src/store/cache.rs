@@ -20,8 +20,8 @@ pub(super) struct Cache {
     contents: Mutex<Contents>,
 }
 
-#[derive(Default)]
-struct Contents {
+#[derive(Debug, Default)]
+pub(super) struct Contents {
     /// Each block, and whether it was used since it entered the queue. A lookup of a key asks for a filter of each layer,
     /// so the hash must be fast. Clients do not choose addresses.
     blocks: HashMap<Address, (Arc<[u8]>, bool), FixedState>,
@@ -34,6 +34,13 @@ impl Cache {
     /// Sets the size, which takes effect with the next block.
     pub fn resize(&self, bytes_max: usize) {
         lock(&self.contents).bytes_max = bytes_max;
+    }
+
+    /// Takes all blocks.
+    pub fn take(&self) -> Contents {
+        let mut contents = lock(&self.contents);
+        let empty = Contents { bytes_max: contents.bytes_max, ..Contents::default() };
+        std::mem::replace(&mut contents, empty)
     }
 
     pub fn has(&self, address: Address) -> bool {

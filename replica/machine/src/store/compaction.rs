@@ -6,7 +6,7 @@ use std::io;
 use std::iter::Peekable;
 
 use super::gaps::Union;
-use super::layers::{Content, Layers, Replacement, Target};
+use super::layers::{Content, LayerContent, Layers, Replacement, Target};
 use super::merge::Merge;
 use super::sorted::Span;
 use super::table::{Table, TableBuilder};
@@ -16,7 +16,7 @@ use super::value::Value;
 #[derive(Debug)]
 pub struct Compaction {
     pub(super) target: Target,
-    inputs: Vec<Content>,
+    inputs: Vec<LayerContent>,
     stage: Stage,
     part_bytes: usize,
     builder: TableBuilder,
@@ -61,7 +61,7 @@ impl Compaction {
     /// The disk has refused the pack.
     pub fn step(mut self: Box<Self>) -> io::Result<Compacted> {
         if let Stage::Unopened = self.stage {
-            self.stage = Stage::Records(Merge::new(self.inputs.iter(), Span::ALL).peekable());
+            self.stage = Stage::Records(Merge::new(self.inputs.iter().map(|input| &**input), Span::ALL).peekable());
         }
         if let Stage::Records(records) = &mut self.stage {
             fill_pack(&mut self.builder, records, self.part_bytes);

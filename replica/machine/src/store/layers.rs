@@ -1,13 +1,13 @@
 //! The immutable layers below the recent writes of a store that has spilled.
 //!
-//! From the top, these are a *sealed* tree that is being written to the disk, *runs*, and the *base*, which is the store's
-//! part of a snapshot. Each seal starts a *generation*. A layer has the final record of every key that was written in
-//! its generations, or a gap if the key was deleted, and may have older ones too. One rule therefore serves every
-//! change of the layers: one that has all the writes of some generations [replaces](Replacement) those that end in one
-//! of them.
+//! From the top, these are a *sealed* tree that is being written to the disk, *runs*, and the *base*, which is the
+//! store's part of a snapshot. Each seal starts a *generation*. A layer has the final record of every key that was
+//! written in its generations, or a gap if the key was deleted, and may have older ones too. One rule therefore serves
+//! every change of the layers: one that has all the writes of some generations [replaces](Replacement) those that end
+//! in one of them.
 
-use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::ops::{Deref, RangeInclusive};
+use std::sync::{Arc, LazyLock};
 
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{DecodeError, planted};
@@ -37,6 +37,8 @@ pub(super) struct Layers {
     /// Newest first.
     layers: Vec<Layer>,
     lookups: Lookups,
+    /// Whether the layers lack the entries from before their first generation, as those of a new mirror do.
+    lacks_base: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -45,7 +47,7 @@ struct Layer {
     generation: u64,
     /// The level of the compaction that would take it. The base has none.
     level: Option<usize>,
-    content: Content,
+    content: LayerContent,
 }
 
 /// The ways in which a checkpoint describes a store.
@@ -68,10 +70,36 @@ impl Content {
     pub fn of_tables(records: Table, gaps: Table) -> Self {
         Content { records: Sorted::Table(records.into()), gaps: Gaps(Sorted::Table(gaps.into())) }
     }
+}
+
+/// The content of a layer. That of a mirror's sealed journal is computed when it is first read, usually by a job.
+#[derive(Clone, Debug)]
+pub(super) enum LayerContent {
+    Ready(Content),
+    Deferred(Arc<LazyLock<Content, Box<dyn FnOnce() -> Content + Send>>>),
+}
+
+impl LayerContent {
+    pub fn deferred(compute: impl FnOnce() -> Content + Send + 'static) -> Self {
+        LayerContent::Deferred(Arc::new(LazyLock::new(Box::new(compute))))
+    }
 
     /// Returns both tables, unless the layer is in memory.
     fn tables(&self) -> Option<[&Table; 2]> {
-        Some([self.records.table()?, self.gaps.0.table()?])
+        let LayerContent::Ready(Content { records, gaps }) = self else { return None };
+        Some([records.table()?, gaps.0.table()?])
+    }
+}
+
+impl Deref for LayerContent {
+    type Target = Content;
+
+    #[inline]
+    fn deref(&self) -> &Content {
+        match self {
+            LayerContent::Ready(content) => content,
+            LayerContent::Deferred(content) => content,
+        }
     }
 }
 
@@ -122,18 +150,28 @@ impl Replacement {
 
 /// Layers that a store no longer needs. Dropping them can take a tenth of a second.
 #[derive(Debug, Default)]
-pub struct Retired(Vec<Content>);
+pub struct Retired(Vec<LayerContent>);
 
 impl Layers {
     pub fn new(volume: &Arc<Volume>, base: Option<Table>) -> Self {
-        let base = base.map(|table| Content::of_tables(table, Table::default()));
+        let base = base.map(|table| LayerContent::Ready(Content::of_tables(table, Table::default())));
         Layers {
             volume: Arc::clone(volume),
             lineage: volume.next_number(),
             generation: BASE + 1,
             layers: Vec::from_iter(base.map(|content| Layer { generation: BASE, level: None, content })),
             lookups: Lookups::default(),
+            lacks_base: false,
         }
+    }
+
+    /// Returns layers whose base is only a placeholder, until a snapshot replaces it.
+    pub fn without_base(volume: &Arc<Volume>) -> Self {
+        Layers { lacks_base: true, ..Layers::new(volume, Some(Table::default())) }
+    }
+
+    pub fn has_base(&self) -> bool {
+        !self.lacks_base
     }
 
     /// Appends the layers from the bottom, or returns `None` if one of them is not on the disk.
@@ -154,13 +192,13 @@ impl Layers {
         for _ in 0..reader.u64("layers")? {
             let level = reader.option(|reader| reader.u8("level"))?.map(usize::from);
             let generation = if level.is_some() { layers.generation } else { BASE };
-            let mut records = Table::read(reader, volume)?;
+            let mut records = Table::read(reader, layout, volume)?;
             let mut gaps = Table::default();
             if layout == Layout::GapsInLayers {
-                gaps = Table::read(reader, volume)?;
+                gaps = Table::read(reader, layout, volume)?;
                 records.has_stable_chunks = reader.flag("stable chunks")?;
             }
-            let content = Content::of_tables(records, gaps);
+            let content = LayerContent::Ready(Content::of_tables(records, gaps));
             layers.layers.insert(0, Layer { generation, level, content });
             layers.generation = generation + 1;
         }
@@ -173,7 +211,7 @@ impl Layers {
     }
 
     pub fn contents(&self) -> impl Iterator<Item = &Content> {
-        self.layers.iter().map(|layer| &layer.content)
+        self.layers.iter().map(|layer| &*layer.content)
     }
 
     /// Returns the entry of a key.
@@ -236,11 +274,11 @@ impl Layers {
     }
 
     pub fn reads_from(&self, file: FileId) -> bool {
-        self.contents().filter_map(Content::tables).flatten().any(|table| table.reads_from(file))
+        self.layers.iter().filter_map(|layer| layer.content.tables()).flatten().any(|table| table.reads_from(file))
     }
 
     /// Puts the recent writes on top, and starts the next generation.
-    pub fn seal(&mut self, recent: Content) {
+    pub fn seal(&mut self, recent: LayerContent) {
         self.layers.insert(0, Layer { generation: self.generation, level: Some(0), content: recent });
         self.generation += 1;
         self.lookups = Lookups::default();
@@ -253,7 +291,7 @@ impl Layers {
     }
 
     /// Returns the layers that are due for a compaction of this level, newest first.
-    pub fn due(&self, level: usize) -> Option<(Target, impl Iterator<Item = &Content>)> {
+    pub fn due(&self, level: usize) -> Option<(Target, impl Iterator<Item = &LayerContent>)> {
         let count = if level == 0 { 1 } else { RUNS_PER_MERGE };
         let due = self.layers.windows(count).rfind(|layers| layers.iter().all(|layer| layer.level == Some(level)))?;
         let generations = due[count - 1].generation..=due[0].generation;
@@ -274,7 +312,9 @@ impl Layers {
         let first = self.layers.iter().position(is_replaced).expect("the store has the target");
         let count = self.layers.iter().filter(|layer| is_replaced(layer)).count();
         let generation = if target.level.is_some() { *target.generations.end() } else { BASE };
-        let layer = Layer { generation, level: target.level.map(|level| level + 1), content: content.clone() };
+        self.lacks_base &= target.level.is_some();
+        let content = LayerContent::Ready(content.clone());
+        let layer = Layer { generation, level: target.level.map(|level| level + 1), content };
         retired.0.extend(self.layers.splice(first..first + count, [layer]).map(|layer| layer.content));
     }
 }

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `entries`, `tree` | The map, and its part in memory |
 //! | `layers`, `compaction` | The parts below that, and how they are replaced |
+//! | `entries::mirror`, `journal` | The layers of a store that is wholly in memory too, and the way back there |
 //! | `table` | The form of a layer on the disk |
 //! | `sorted`, `merge` | Scans over one layer, and over several |
 //! | `gaps`, `suspects` | The spans of deleted keys that scans skip, and how they are found |
@@ -23,6 +24,7 @@ mod cache;
 mod compaction;
 mod entries;
 mod gaps;
+mod journal;
 mod layers;
 mod lookups;
 mod merge;
@@ -47,8 +49,8 @@ use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::quota::ENTRY_OVERHEAD;
 
 pub use compaction::{Compacted, Compaction};
-pub(crate) use entries::Scan;
 use entries::{Entries, Replaced};
+pub(crate) use entries::{Scan, Warming};
 use layers::Layers;
 pub use layers::{COMPACTION_LEVELS, Replacement, Retired};
 pub(crate) use layers::{Layout, Target};
@@ -124,7 +126,11 @@ impl FrozenStore {
         self.0.base_parts()
     }
 
-    /// Returns the layers that a snapshot of these entries replaces, if the store has spilled.
+    pub(crate) fn has_spilled(&self) -> bool {
+        self.0.has_spilled()
+    }
+
+    /// Returns the layers that a snapshot of these entries replaces, if the store has any.
     pub(crate) fn target_of_base(&self) -> Option<(&Arc<Volume>, Target)> {
         self.0.layers().map(|layers| (&layers.volume, layers.target_of_base()))
     }
@@ -317,7 +323,7 @@ impl Store {
 
     #[inline]
     pub(crate) fn has_spilled(&self) -> bool {
-        self.entries.layers().is_some()
+        self.entries.has_spilled()
     }
 
     pub(crate) fn recent_bytes(&self) -> u64 {
@@ -362,7 +368,55 @@ impl Store {
     }
 
     pub(crate) fn reads_from(&self, file: FileId) -> bool {
-        self.entries.layers().is_some_and(|layers| layers.reads_from(file))
+        self.has_spilled() && self.entries.layers().is_some_and(|layers| layers.reads_from(file))
+    }
+}
+
+// See `executor::mirror` for these.
+impl Store {
+    #[inline]
+    pub(crate) fn is_mirrored(&self) -> bool {
+        self.entries.is_mirrored()
+    }
+
+    pub(crate) fn has_complete_layers(&self) -> bool {
+        self.entries.layers().is_some_and(Layers::has_base)
+    }
+
+    pub(crate) fn start_mirror(&mut self, volume: &Arc<Volume>) {
+        self.entries.start_mirror(volume);
+    }
+
+    pub(crate) fn stop_journal(&mut self) {
+        self.entries.stop_journal();
+    }
+
+    /// Completes the writes since [`Store::begin`].
+    #[inline]
+    pub(crate) fn end_block(&mut self) {
+        self.entries.on_block(&self.writes);
+    }
+
+    pub(crate) fn journal_bytes(&self) -> u64 {
+        self.entries.journal_bytes()
+    }
+
+    pub(crate) fn seal_mirror(&mut self) {
+        self.entries.seal_mirror();
+    }
+
+    pub(crate) fn as_spilled(&self) -> Option<Store> {
+        Some(Store { entries: self.entries.as_spilled()?, ..Store::default() })
+    }
+
+    pub(crate) fn update_warming(&mut self, warming: &mut Warming) {
+        self.entries.update_warming(warming);
+    }
+
+    pub(crate) fn finish_warming(&mut self, warming: Warming) {
+        // What the last call has replaced refers to the layers.
+        self.commit();
+        self.entries.finish_warming(warming);
     }
 }
 

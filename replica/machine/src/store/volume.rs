@@ -167,6 +167,15 @@ impl Volume {
         self.pages.resize(bytes / 4);
     }
 
+    /// Empties the caches. Dropping the result frees their memory, which can take a second.
+    pub fn take_cached(&self) -> impl fmt::Debug + Send + use<> {
+        [self.indexes.take(), self.pages.take()]
+    }
+
+    pub(crate) fn sizes(&self) -> VolumeSizes {
+        self.sizes
+    }
+
     /// Lets every read of a page go to its file, and no second read of an index.
     #[cfg(test)]
     pub(super) fn cache_only_indexes(&self) {
@@ -212,6 +221,11 @@ impl Volume {
         self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// Returns the handle of a pack that is yet to be written.
+    pub(super) fn new_pack(self: &Arc<Self>) -> Arc<File> {
+        self.open(FileId::Pack(self.next_number()))
+    }
+
     /// Returns the one handle of a file, so that a chunk keeps its cached pages from one snapshot to the next.
     pub(super) fn open(self: &Arc<Self>, id: FileId) -> Arc<File> {
         let mut open = lock(&self.open);
@@ -243,6 +257,14 @@ impl Block {
         let [offset, bytes] = [offset, contents.len()].map(|it| u32::try_from(it).expect("a file has a few megabytes"));
         Block { offset, bytes, checksum: crc32fast::hash(contents) }
     }
+
+    pub fn write(self, out: &mut Writer) -> &mut Writer {
+        out.u32(self.offset).u32(self.bytes).u32(self.checksum)
+    }
+
+    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Block { offset: reader.u32("block")?, bytes: reader.u32("block")?, checksum: reader.u32("block")? })
+    }
 }
 
 /// A file that is in use for as long as this exists.
@@ -251,7 +273,7 @@ pub(super) struct File {
     pub id: FileId,
     /// Stands for the file in the caches.
     serial: u64,
-    volume: Arc<Volume>,
+    pub volume: Arc<Volume>,
     /// The contents of a pack that the disk has not taken.
     unwritten: OnceLock<Vec<u8>>,
 }

@@ -17,7 +17,8 @@ use crate::format_v4;
 use crate::signed::Signed;
 
 const SIZES: VolumeSizes = VolumeSizes { page: 64, part: 256, pack: 1024, cache: 0, gap: 1 };
-const TINY: SpillOptions = SpillOptions { resident_bytes: 0, recent_bytes: 2000, sizes: SIZES, memory_bytes: None };
+const TINY: SpillOptions =
+    SpillOptions { resident_bytes: 0, mirror_bytes: 0, recent_bytes: 2000, sizes: SIZES, memory_bytes: None };
 
 #[derive(Clone, Debug, Default)]
 struct Packs {

@@ -111,7 +111,7 @@ struct Pinned {
 impl PinnedSnapshot for Pinned {
     fn describe(&self) -> v1::ReadSnapshotResponse {
         let genesis = self.genesis.encode().into();
-        let manifest = self.pin.manifest().encode();
+        let manifest = self.pin.root().clone();
         // Only a Byzantine replica has a key with which to endorse the manifest.
         let signature = self.process.key.get().map(|key| endorse(self.genesis.service, &**key, Digest::of(&manifest)));
         let endorsement = signature.map(|signature| signature.encode()).unwrap_or_default();
@@ -119,7 +119,11 @@ impl PinnedSnapshot for Pinned {
     }
 
     async fn read(&self, digest: &[u8]) -> Result<Bytes, Status> {
-        let digest = digest.try_into().ok().map(Digest::from_bytes).filter(|digest| self.pin.has(*digest));
+        let digest = digest.try_into().ok().map(Digest::from_bytes);
+        if let Some(sheet) = digest.and_then(|digest| self.pin.manifest_piece(digest)) {
+            return Ok(sheet.clone());
+        }
+        let digest = digest.filter(|digest| self.pin.has(*digest));
         let digest = digest.ok_or_else(|| Status::invalid_argument("the snapshot has no chunk with this digest"))?;
 
         let pin = self.pin.clone();

@@ -13,7 +13,8 @@ impl Plan {
             return SpillOptions::within(None);
         }
         SpillOptions {
-            resident_bytes: random.pick(&[0, 500, 4000]),
+            resident_bytes: random.pick(&[0, 500, 4000, u64::MAX]),
+            mirror_bytes: random.pick(&[0, 300, 2000]),
             recent_bytes: random.pick(&[200, 1000, 4000]),
             sizes: VolumeSizes {
                 page: random.pick(&[1, 64, 512]),

@@ -60,7 +60,7 @@ impl World {
         // The other workloads compare the whole state with their models.
         let is_key_value = self.plan.machine.is_none() && self.plan.etcd.is_none();
         let Some(state) = engine.state() else { return false };
-        if !is_key_value || state.has_spilled() {
+        if !is_key_value || state.has_layers() {
             return false;
         }
         let Some(value) = state.store().iter().next().map(|(_, value)| value.to_vec()) else { return false };

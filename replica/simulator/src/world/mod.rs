@@ -426,6 +426,9 @@ impl World {
                 }
                 self.hosts[replica].disk.complete_of(Thread::Jobs);
                 self.hosts[replica].job_runs = false;
+                if let JobDone::Installed(snapshot, _) = &*done {
+                    self.count_if(snapshot.manifest.sheet_chunks.is_some(), Kind::SheetsFetched);
+                }
                 self.handle(replica, EngineEvent::Job(*done))?;
                 self.next_job(replica);
                 Ok(())

@@ -173,6 +173,7 @@ impl World {
         for job in jobs {
             self.count_if(matches!(job, Job::Compact(0, _)), Kind::RunWritten);
             self.count_if(matches!(job, Job::Compact(1.., _)), Kind::RunsMerged);
+            self.count_if(matches!(job, Job::WarmUp(_)), Kind::WarmUpStep);
             self.count_if(matches!(job, Job::UpdateCheckpoint(Some(_))), Kind::CheckpointWritten);
             match job {
                 Job::ReserveRounds(_) => self.run_on_log_thread(replica, job),

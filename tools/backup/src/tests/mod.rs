@@ -43,6 +43,7 @@ fn backup(name: &str, height: u64, chunks: &str) -> Backup {
         configuration: genesis().configuration(),
         digest: Digest::ZERO,
         chunks: chunks.bytes().map(|letter| Chunk::of(&[letter])).collect(),
+        sheet_chunks: None,
     };
     Backup { name: name.parse().unwrap(), time, genesis: genesis(), manifest }
 }

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use lockstep_consensus::Moment;
 use lockstep_types::{Digest, ServiceId, Slot, SnapshotRef};
 
+use super::manifest_fetch::{Fetched, ManifestFetch};
 use crate::output::NEVER;
 use crate::snapshot_files::manifest::{Chunk, Manifest};
 
@@ -44,7 +45,6 @@ pub(super) const PEER_TIMEOUT_MAX: u64 = 16_000_000;
 #[derive(Debug)]
 pub(super) struct Transfer {
     snapshot: SnapshotRef,
-    service: ServiceId,
     /// The peers that are believed to have the snapshot. They take turns, starting with the first.
     peers: VecDeque<Slot>,
     /// The time of each peer's last valid reply.
@@ -98,7 +98,7 @@ impl Missing {
 #[derive(Debug)]
 enum Stage {
     /// The manifest is being fetched.
-    Manifest { requested: Option<(Slot, Moment)> },
+    Manifest { fetch: ManifestFetch, requested: Option<(Slot, Moment)> },
     /// The chunks are being fetched.
     Chunks {
         manifest: Arc<Manifest>,
@@ -115,7 +115,7 @@ enum Stage {
 /// The next step of a transfer.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum TransferStep {
-    /// Request the manifest or the chunk with this digest from this peer.
+    /// Request the piece of the manifest or the chunk with this digest from this peer.
     Request(Slot, Digest),
     /// Write these chunks, and then call [`Transfer::on_stored`].
     Store(Vec<(Digest, Bytes)>),
@@ -130,7 +130,6 @@ impl Transfer {
     pub fn new(snapshot: SnapshotRef, service: ServiceId, peers: impl IntoIterator<Item = Slot>, timeout: u64) -> Self {
         Transfer {
             snapshot,
-            service,
             peers: peers.into_iter().collect(),
             last_reply: BTreeMap::new(),
             excluded: BTreeSet::new(),
@@ -138,7 +137,7 @@ impl Transfer {
             timeout,
             network_delay: 0,
             had_timeout: false,
-            stage: Stage::Manifest { requested: None },
+            stage: Stage::Manifest { fetch: ManifestFetch::new(snapshot, service), requested: None },
         }
     }
 
@@ -179,7 +178,7 @@ impl Transfer {
     /// The peer and the time of each outstanding request.
     fn outstanding(&self) -> impl Iterator<Item = (Slot, Moment)> {
         let (manifest, chunks) = match &self.stage {
-            Stage::Manifest { requested } => (*requested, None),
+            Stage::Manifest { requested, .. } => (*requested, None),
             Stage::Chunks { requested, .. } => (None, Some(requested)),
         };
         manifest.into_iter().chain(chunks.into_iter().flat_map(|requested| requested.values().copied()))
@@ -216,7 +215,7 @@ impl Transfer {
     fn drop_peer(&mut self, peer: Slot) {
         self.peers.retain(|other| *other != peer);
         match &mut self.stage {
-            Stage::Manifest { requested } => *requested = requested.filter(|(other, _)| *other != peer),
+            Stage::Manifest { requested, .. } => *requested = requested.filter(|(other, _)| *other != peer),
             Stage::Chunks { requested, missing, .. } => {
                 let unanswered = requested.extract_if(.., |_, (other, _)| *other == peer);
                 missing.extend(unanswered.map(|(digest, _)| digest));
@@ -236,7 +235,7 @@ impl Transfer {
         is_on_disk: impl Fn(Digest) -> bool,
     ) {
         let wanted = match &self.stage {
-            Stage::Manifest { .. } => digest == self.snapshot.manifest,
+            Stage::Manifest { fetch, .. } => digest == fetch.wanted(),
             Stage::Chunks { requested, missing, .. } => requested.contains_key(&digest) || missing.contains(&digest),
         };
         if !wanted {
@@ -257,16 +256,14 @@ impl Transfer {
         self.last_reply.insert(from, now);
         self.use_peer(from);
         match &mut self.stage {
-            Stage::Manifest { requested } => match Manifest::decode(bytes) {
-                Ok(manifest) if manifest.service == self.service && manifest.block == self.snapshot.block => {
-                    self.on_manifest(manifest, is_on_disk);
+            Stage::Manifest { fetch, requested } => {
+                *requested = None;
+                match fetch.add(bytes) {
+                    Fetched::Partly => {}
+                    Fetched::Wholly(manifest) => self.on_manifest(*manifest, is_on_disk),
+                    Fetched::Invalid => self.excluded.extend(self.peers.drain(..)),
                 }
-                // The manifest matches the offered digest, so every peer would send the same invalid bytes.
-                Ok(_) | Err(_) => {
-                    *requested = None;
-                    self.excluded.extend(self.peers.drain(..));
-                }
-            },
+            }
             Stage::Chunks { requested, missing, arrived, storing, .. } => {
                 // A chunk that was not requested, or has timed out, has no memory reserved for it.
                 let has_room = requested.len() + arrived.len() + storing.len() < CHUNKS_IN_MEMORY;
@@ -324,11 +321,11 @@ impl Transfer {
     pub fn next(&mut self, now: Moment, leader: Option<Slot>) -> Option<TransferStep> {
         self.drop_silent_peers(now);
         match &mut self.stage {
-            Stage::Manifest { requested: Some(_) } => None,
-            Stage::Manifest { requested } => {
+            Stage::Manifest { requested: Some(_), .. } => None,
+            Stage::Manifest { fetch, requested } => {
                 let Some(peer) = self.peers.front() else { return Some(TransferStep::Fail) };
                 *requested = Some((*peer, now));
-                Some(TransferStep::Request(*peer, self.snapshot.manifest))
+                Some(TransferStep::Request(*peer, fetch.wanted()))
             }
             Stage::Chunks { missing, requested, arrived, storing, .. } => {
                 if storing.is_empty() && !arrived.is_empty() {

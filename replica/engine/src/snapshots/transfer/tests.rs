@@ -32,6 +32,7 @@ fn manifest(parts: usize) -> Manifest {
         configuration: configuration(),
         digest,
         chunks,
+        sheet_chunks: None,
     }
 }
 

@@ -113,7 +113,7 @@ impl TableBuilder {
     }
 
     fn pack(&mut self) -> Arc<File> {
-        Arc::clone(self.pack.get_or_insert_with(|| self.volume.open(FileId::Pack(self.volume.next_number()))))
+        Arc::clone(self.pack.get_or_insert_with(|| self.volume.new_pack()))
     }
 
     /// Indexes the records that lie at an offset of a file.

@@ -10,22 +10,29 @@ mod filter;
 mod pages;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 pub(crate) use build::TableBuilder;
+use bytes::Bytes;
 pub(super) use cursor::TableCursor;
 pub(super) use filter::KeyHash;
 use lockstep_types::DecodeError;
 use lockstep_types::codec::{Reader, Writer};
 use pages::Pages;
 
+use super::layers::Layout;
 use super::sorted::Span;
 use super::value::{Value, record_key, records};
 use super::volume::{Block, File, FileId, Volume};
 
+/// The number of parts from which a table's list of them goes into a pack of its own, which all checkpoints share.
+const LISTED_PARTS_MIN: usize = 32;
+
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     parts: Vec<Part>,
+    /// The pack with the list of the parts, once a checkpoint has written one.
+    listing: OnceLock<(Arc<File>, Block)>,
     last_key: Vec<u8>,
     /// The number of the records and their size, including tombstones.
     pub(super) records: usize,
@@ -47,6 +54,24 @@ struct Part {
 impl Part {
     fn pages(&self) -> Pages {
         Pages(self.pack.index(self.pages))
+    }
+
+    fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.bytes(&self.lower);
+        self.records.id.write(out);
+        self.pack.id.write(out);
+        self.filter.write(out);
+        self.pages.write(out)
+    }
+
+    fn read(reader: &mut Reader, volume: &Arc<Volume>) -> Result<Self, DecodeError> {
+        Ok(Part {
+            lower: (*reader.bytes("key")?).into(),
+            records: volume.open(FileId::read(reader)?),
+            pack: volume.open(FileId::read(reader)?),
+            filter: Block::read(reader)?,
+            pages: Block::read(reader)?,
+        })
     }
 }
 
@@ -129,32 +154,55 @@ impl Table {
         Table { records, record_bytes, ..self }
     }
 
-    /// Appends the list of parts, or returns `None` if a pack is only in memory.
+    /// Appends what a checkpoint needs to open the table, or returns `None` if a pack is only in memory.
+    ///
+    /// A checkpoint is written every few seconds, and the list of a large table's parts has megabytes. The first
+    /// checkpoint therefore writes that list to a pack, and each of them names only the pack.
     pub(super) fn write(&self, out: &mut Writer) -> Option<()> {
         let Table { parts, last_key, records, record_bytes, .. } = self;
+        if !parts.iter().all(|part| part.pack.is_written()) {
+            return None;
+        }
         out.bytes(last_key).u64(*records as u64).u64(*record_bytes);
-        out.list(parts, |Part { lower, records, pack, filter, pages }, out| {
-            pack.id.write(records.id.write(out.bytes(lower)));
-            [filter, pages].iter().fold(out, |out, block| out.u32(block.offset).u32(block.bytes).u32(block.checksum))
-        });
-        parts.iter().all(|part| part.pack.is_written()).then_some(())
+        match self.listing.get().or_else(|| self.write_listing()) {
+            Some((pack, block)) => block.write(pack.id.write(out.u8(1))),
+            None => out.u8(0).list(parts, Part::write),
+        };
+        Some(())
     }
 
-    pub(super) fn read(reader: &mut Reader, volume: &Arc<Volume>) -> Result<Self, DecodeError> {
-        let file = |reader: &mut Reader| FileId::read(reader).map(|id| volume.open(id));
-        let block = |reader: &mut Reader| {
-            Ok(Block { offset: reader.u32("block")?, bytes: reader.u32("block")?, checksum: reader.u32("block")? })
-        };
-        Ok(Table {
+    /// Returns `None` if the table is small, or the disk refuses the pack.
+    fn write_listing(&self) -> Option<&(Arc<File>, Block)> {
+        if self.parts.len() < LISTED_PARTS_MIN {
+            return None;
+        }
+        let mut listing = Writer::default();
+        listing.list(&self.parts, Part::write);
+        let listing = listing.finish();
+        let pack = self.parts[0].pack.volume.new_pack();
+        pack.write(&listing).ok()?;
+        Some(self.listing.get_or_init(|| (pack, Block::of(0, &listing))))
+    }
+
+    /// Opens a table of a checkpoint. Call it within [`try_reading`](super::try_reading).
+    pub(super) fn read(reader: &mut Reader, layout: Layout, volume: &Arc<Volume>) -> Result<Self, DecodeError> {
+        let mut table = Table {
             last_key: reader.bytes("last key")?.to_vec(),
             records: reader.u64("records")? as usize,
             record_bytes: reader.u64("size of the records")?,
-            parts: reader.list(usize::MAX, "parts", |reader| {
-                let (lower, records, pack) = ((*reader.bytes("key")?).into(), file(reader)?, file(reader)?);
-                Ok(Part { lower, records, pack, filter: block(reader)?, pages: block(reader)? })
-            })?,
-            has_stable_chunks: false,
-        })
+            ..Table::default()
+        };
+        let read_parts = |reader: &mut Reader| reader.list(usize::MAX, "parts", |reader| Part::read(reader, volume));
+        let has_listing = layout != Layout::GapsInList && reader.flag("place of the parts")?;
+        if has_listing {
+            let pack = volume.open(FileId::read(reader)?);
+            let block = Block::read(reader)?;
+            table.parts = read_parts(&mut Reader::new(Bytes::from_owner(pack.read(&[block]))))?;
+            table.listing = OnceLock::from((pack, block));
+        } else {
+            table.parts = read_parts(reader)?;
+        }
+        Ok(table)
     }
 
     /// Returns the part to which a key belongs, unless it is below all.

@@ -1,11 +1,11 @@
-//! Compares the snapshots of a state that skips its unchanged chunks with those of a state in memory.
+//! Compares a state that has layers, and skips its unchanged chunks, with one that is only in memory.
 
 use lockstep_types::kv::KvRequest;
 use lockstep_types::{Command, FeatureLevel};
 use proptest::prelude::*;
 
 use super::*;
-use crate::executor::Executor;
+use crate::executor::{Executor, WarmUp};
 use crate::key_value::KeyValue;
 use crate::snapshot::{ChunkSizes, Restoring};
 use crate::testing::{Log, feed, genesis};
@@ -17,6 +17,7 @@ struct Pair {
     memory: Memory,
     volume: Arc<Volume>,
     sizes: ChunkSizes,
+    warm_up: Option<Box<WarmUp>>,
 }
 
 impl Pair {
@@ -26,7 +27,14 @@ impl Pair {
         let volume = Volume::new(Box::new(memory.clone()), volume_sizes, 0);
         let mut spilled = executor();
         spilled.seal(&volume);
-        Pair { resident: Log { executor: executor(), blocks: Vec::new() }, spilled, memory, volume, sizes }
+        Pair {
+            resident: Log { executor: executor(), blocks: Vec::new() },
+            spilled,
+            memory,
+            volume,
+            sizes,
+            warm_up: None,
+        }
     }
 
     fn apply(&mut self, commands: &[Command]) {
@@ -51,8 +59,39 @@ impl Pair {
         commands.chunks(500).for_each(|block| self.apply(block));
     }
 
+    /// Performs some steps of a warm-up. The state is mirrored once it has ended.
+    fn warm_up(&mut self, steps: usize) {
+        let mut running = self.warm_up.take().filter(|warm_up| self.spilled.awaits_warm_up(warm_up));
+        for _ in 0..steps {
+            let mut warm_up = match running.take() {
+                None if self.spilled.is_mirrored() => return,
+                None => self.spilled.start_warm_up(&self.volume),
+                Some(warm_up) if warm_up.has_all_entries() => return self.spilled.finish_warm_up(*warm_up),
+                Some(mut warm_up) => {
+                    self.spilled.update_warm_up(&mut warm_up);
+                    warm_up
+                }
+            };
+            warm_up.step();
+            running = Some(warm_up);
+        }
+        self.warm_up = running;
+    }
+
+    /// Gives a mirrored state new layers, which have no base.
+    fn restart_mirror(&mut self) {
+        if self.spilled.is_mirrored() {
+            self.spilled.stop_journal();
+            self.spilled.start_mirror(&self.volume);
+        }
+    }
+
     fn flush(&mut self) {
-        self.spilled.seal(&self.volume);
+        if self.spilled.is_mirrored() {
+            self.spilled.seal_mirror();
+        } else {
+            self.spilled.seal(&self.volume);
+        }
         for level in 0..COMPACTION_LEVELS {
             while let Some(compaction) = self.spilled.compaction(level) {
                 self.spilled.replace_layers(&complete(compaction), &mut Retired::default());
@@ -67,8 +106,9 @@ impl Pair {
 
     fn restart(&mut self) {
         self.flush();
+        let Some(layers) = self.spilled.share_layers() else { return };
         let mut checkpoint = Writer::default();
-        self.spilled.write_checkpoint(self.sizes, &mut checkpoint).unwrap();
+        layers.write_checkpoint(self.sizes, &mut checkpoint).unwrap();
         let reader = Reader::new(checkpoint.finish().into());
         self.spilled = Executor::open_checkpoint(self.restoring(), reader, &self.volume).unwrap();
     }
@@ -139,6 +179,8 @@ enum Step {
     Restart,
     Install,
     RaiseLevel,
+    WarmUp(usize),
+    RestartMirror,
     /// It lacks the chunks whose digests start with less than this byte.
     Snapshot(u8),
 }
@@ -156,6 +198,8 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Restart),
         1 => Just(Step::Install),
         1 => Just(Step::RaiseLevel),
+        4 => prop::sample::select(&[1, 2, 1000][..]).prop_map(Step::WarmUp),
+        1 => Just(Step::RestartMirror),
         6 => prop::sample::select(&[0, 0, 0, 64][..]).prop_map(Step::Snapshot),
     ]
 }
@@ -176,12 +220,16 @@ proptest! {
                 Step::Restart => pair.restart(),
                 Step::Install => pair.install(),
                 Step::RaiseLevel => pair.raise_level(),
+                Step::WarmUp(steps) => pair.warm_up(steps),
+                Step::RestartMirror => pair.restart_mirror(),
                 Step::Snapshot(lacking) => {
                     pair.snapshot(|chunk| chunk.as_bytes()[0] >= lacking);
                     pair.compare();
                 }
             }
         }
+        pair.restart();
+        pair.compare();
     }
 }
 
@@ -210,6 +258,17 @@ fn snapshot_after_a_change_of_adjacent_keys_reads_and_writes_little() {
         assert!(cost <= base_bytes / 50, "{first}, {value_bytes:?}: {cost} of {base_bytes}");
     }
     pair.compare();
+}
+
+#[test]
+fn mirrored_state_skips_its_unchanged_chunks_too() {
+    const ROWS: usize = 20_000;
+    let (mut pair, base_bytes) = with_base(ROWS);
+    pair.warm_up(usize::MAX);
+    assert!(pair.spilled.is_mirrored());
+    pair.write((ROWS..).step_by(2).take(ROWS / 1000), Some(3));
+    let cost = pair.snapshot(|_| true);
+    assert!(cost <= base_bytes / 20, "{cost} of {base_bytes}");
 }
 
 #[test]

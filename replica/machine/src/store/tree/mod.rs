@@ -81,10 +81,11 @@ impl Tree {
         (Place { path, is_occupied: found.is_ok() }, found.ok().map(|index| &node.entries[index]))
     }
 
-    /// Returns the place of a key that is greater than all others.
-    pub fn end(&self) -> Place {
+    /// Inserts an entry whose key is greater than all others.
+    pub fn push(&mut self, entry: Value) {
         let edge = std::iter::successors(Some(&self.root), |node| node.children.last());
-        Place { path: edge.map(|node| node.entries.len() as u8).collect(), is_occupied: false }
+        let end = Place { path: edge.map(|node| node.entries.len() as u8).collect(), is_occupied: false };
+        self.set(&end, entry);
     }
 
     /// Stores an entry at the place of its key, and returns the one that it replaces.

@@ -115,7 +115,7 @@ fn inner_nodes_split_and_merge_in_any_order() {
 fn appended_keys_leave_nodes_nearly_full() {
     let (mut tree, mut model) = (Tree::default(), Model::new());
     for key in (0..10_000).map(KEY_FORMS[1]) {
-        assert!(tree.set(&tree.end(), Value::new(&key, b"v")).is_none());
+        tree.push(Value::new(&key, b"v"));
         model.insert(key, b"v".to_vec());
     }
     assert!(check(&tree, &model).0 <= 10_000 / (CAPACITY - APPEND_SPLIT) + 1);

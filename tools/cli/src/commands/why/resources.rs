@@ -1,7 +1,7 @@
 //! Derives findings about the replicas' disks, connections and files, and about the state quota.
 
 use lockstep_client::{ConnectionLimitSource, Usage, Warning, WarningKind};
-use lockstep_types::quota::STATE_BYTES_MAX;
+use lockstep_types::quota::{STATE_BYTES_MAX, UNSHEETED_STATE_BYTES_MAX};
 
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
@@ -62,6 +62,15 @@ fn disk(row: &Row, context: &Context) -> Option<Finding> {
     Some(Finding::new(Severity::Wrong, Reason::DiskFull, &context.name(row), message, &next))
 }
 
+const RAISE_LEVEL: &str = "let the service reach feature level 7, below which it holds at most 15 GiB: upgrade all \
+                           replicas, and do not pin their level; at that level, their memory and volumes set the limit";
+
+/// Returns whether a replica's capacity is just the most that a snapshot of an earlier feature level holds. The status
+/// does not have the level, and resources rarely yield this very size.
+fn is_bounded_by_level(usage: &Usage) -> bool {
+    usage.capacity_bytes == Some(UNSHEETED_STATE_BYTES_MAX)
+}
+
 fn quota(rows: &[Row], context: &Context) -> Option<Finding> {
     let usage = newest_usage(rows).filter(Usage::is_nearly_full)?;
     let message = format!(
@@ -75,6 +84,7 @@ fn quota(rows: &[Row], context: &Context) -> Option<Finding> {
         return Some(Finding::new(Severity::Wrong, Reason::QuotaNearlyFull, &context.service, message, &next));
     }
     let raise = match (context.has_operator, usage.quota_automatic) {
+        (_, true) if is_bounded_by_level(&usage) => RAISE_LEVEL,
         (true, true) => {
             "raise the memory limit in spec.pod.resources and spec.storage.size, from which the quota is derived"
         }
@@ -96,6 +106,7 @@ fn capacity(rows: &[Row], context: &Context) -> Option<Finding> {
         (false, false) if exceeds_any_service => {
             &format!("lower the quota with `lockstep {}`", context.change("quota set auto"))
         }
+        (_, false) if is_bounded_by_level(&usage) => &format!("lower the quota, or {RAISE_LEVEL}"),
         (true, true) => "raise the memory limit in spec.pod.resources and spec.storage.size",
         (true, false) => {
             "lower or remove spec.quota, or raise the memory limit in spec.pod.resources and spec.storage.size"
@@ -216,8 +227,19 @@ mod tests {
         assert_eq!(with(1 << 30).findings, []);
         let finding = first(&with(2 << 30), Severity::Wrong, Reason::QuotaAboveCapacity);
         assert!(finding.message.contains("1.0 GiB") && finding.next.contains("more memory and disk"), "{finding:?}");
-        let finding = first(&with(100 << 30), Severity::Wrong, Reason::QuotaAboveCapacity);
-        assert!(finding.message.contains("15.0 GiB") && finding.next.ends_with("quota set auto`"), "{finding:?}");
+        let finding = first(&with(2 << 40), Severity::Wrong, Reason::QuotaAboveCapacity);
+        assert!(finding.message.contains("any service") && finding.next.ends_with("quota set auto`"), "{finding:?}");
+    }
+
+    #[test]
+    fn quota_above_what_an_earlier_level_holds_is_not_blamed_on_the_resources() {
+        let diagnosis = diagnose(false, |row| {
+            let usage = row.usage.get_or_insert_default();
+            usage.quota_bytes = Some(100 << 30);
+            usage.capacity_bytes = Some(UNSHEETED_STATE_BYTES_MAX);
+        });
+        let finding = first(&diagnosis, Severity::Wrong, Reason::QuotaAboveCapacity);
+        assert!(finding.next.contains("feature level 7") && !finding.next.contains("more memory"), "{finding:?}");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The ordered map of a store: a tree, and the layers below it once the store has spilled.
 
+mod mirror;
+
 use std::borrow::Cow;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::sync::Arc;
@@ -8,16 +10,18 @@ use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::quota::ENTRY_OVERHEAD;
 use lockstep_types::{DecodeError, planted};
 
-use super::gaps::{Gap, Gaps};
-use super::layers::{Content, Found, Layers, Layout};
-use super::merge::Merge;
-use super::sorted::{Sorted, Span};
-use super::suspects::{Suspect, Suspects};
-use super::table::Table;
-use super::tree::{Below, Place, Range, Tree};
-use super::unchanged::BaseParts;
-use super::value::{Stored, Value, successor};
-use super::volume::Volume;
+pub(crate) use self::mirror::Warming;
+use crate::store::gaps::{Gap, Gaps};
+use crate::store::journal::Journal;
+use crate::store::layers::{Content, Found, LayerContent, Layers, Layout};
+use crate::store::merge::Merge;
+use crate::store::sorted::{Sorted, Span};
+use crate::store::suspects::{Suspect, Suspects};
+use crate::store::table::Table;
+use crate::store::tree::{Below, Place, Range, Tree};
+use crate::store::unchanged::BaseParts;
+use crate::store::value::{Stored, Value, successor};
+use crate::store::volume::Volume;
 
 /// What a write has replaced.
 #[derive(Clone, Debug)]
@@ -51,6 +55,10 @@ pub(super) struct Entries {
     /// All entries until the store spills. From then on, the writes since the last seal, with tombstones for deletes.
     recent: Tree,
     spilled: Option<Box<Spilled>>,
+    /// The layers of a store that has not spilled, if it has any.
+    mirror: Option<Arc<Layers>>,
+    /// The writes that the mirror lacks, or those that the warm-up of a store that has spilled lacks.
+    journal: Option<Arc<Journal>>,
 }
 
 #[derive(Clone, Debug)]
@@ -134,7 +142,7 @@ impl Entries {
     pub fn on_base(volume: &Arc<Volume>, base: Table) -> Self {
         let Table { records, record_bytes, .. } = base;
         let spilled = Spilled::new(Layers::new(volume, Some(base)), records, record_bytes);
-        Entries { recent: Tree::default(), spilled: Some(spilled) }
+        Entries { spilled: Some(spilled), ..Entries::default() }
     }
 
     pub fn write_layout(&self, out: &mut Writer) -> Option<()> {
@@ -154,7 +162,7 @@ impl Entries {
         for gap in listed_gaps {
             spilled.add_gap(gap);
         }
-        Ok(Entries { recent: Tree::default(), spilled: Some(spilled) })
+        Ok(Entries { spilled: Some(spilled), ..Entries::default() })
     }
 
     #[inline]
@@ -325,7 +333,7 @@ impl Entries {
     /// Inserts an entry whose key is greater than all others, into a store that has not spilled.
     pub fn push(&mut self, entry: Value) {
         assert!(self.spilled.is_none(), "entries were restored above a base");
-        self.recent.set(&self.recent.end(), entry);
+        self.recent.push(entry);
     }
 
     /// Iterates over the entries from `start` to `end` in key order.
@@ -372,13 +380,15 @@ impl Entries {
     }
 
     pub fn base_parts(&self) -> Option<BaseParts> {
-        let spilled = self.spilled.as_deref()?;
-        let mut above = Vec::from_iter(spilled.layers.contents().cloned());
+        let mut above = Vec::from_iter(self.layers()?.contents().cloned());
         let Sorted::Table(bottom) = above.pop()?.records else { return None };
         if !bottom.has_stable_chunks {
             return None;
         }
-        above.push(self.recent_layer(spilled));
+        above.push(match &self.spilled {
+            Some(spilled) => self.recent_layer(spilled),
+            None => self.journal.as_ref()?.to_layer(&self.recent),
+        });
         Some(BaseParts::new(bottom, above))
     }
 
@@ -402,16 +412,25 @@ impl Entries {
         self.recent.len() > 0 || self.spilled.as_ref().is_some_and(|spilled| spilled.gaps.len() > 0)
     }
 
+    #[inline]
+    pub fn has_spilled(&self) -> bool {
+        self.spilled.is_some()
+    }
+
+    /// Returns the layers of a store that has spilled or is mirrored.
     pub fn layers(&self) -> Option<&Layers> {
-        self.spilled.as_ref().map(|spilled| &*spilled.layers)
+        self.spilled.as_ref().map(|spilled| &*spilled.layers).or(self.mirror.as_deref())
     }
 
     pub fn layers_mut(&mut self) -> Option<&mut Layers> {
-        self.spilled.as_mut().map(|spilled| Arc::make_mut(&mut spilled.layers))
+        self.spilled.as_mut().map(|spilled| &mut spilled.layers).or(self.mirror.as_mut()).map(Arc::make_mut)
     }
 
-    /// Turns the recent writes into a layer, which a compaction can write to the disk.
+    /// Turns the recent writes into a layer, which a compaction can write to the disk. The store has then spilled.
     pub fn seal(&mut self, volume: &Arc<Volume>) {
+        if self.is_mirrored() {
+            self.spill_to_mirror();
+        }
         let has_writes = self.has_recent_writes();
         let recent = std::mem::take(&mut self.recent);
         let first = || Spilled::new(Layers::new(volume, None), recent.len(), recent.bytes(Value::RECORD_OVERHEAD));
@@ -422,7 +441,7 @@ impl Entries {
         }
         if has_writes {
             let content = Content { records: Sorted::Tree(recent), gaps: Gaps(Sorted::Tree(gaps)) };
-            Arc::make_mut(&mut spilled.layers).seal(content);
+            Arc::make_mut(&mut spilled.layers).seal(LayerContent::Ready(content));
         }
     }
 }

@@ -1,23 +1,24 @@
 //! The manifest of a snapshot, and the names of snapshot files.
 //!
-//! A manifest is a small file that lists the snapshot's chunks by digest. Its encoding is canonical and depends only on
-//! the replicated state. Equal states therefore have equal manifests, and replicas agree on a snapshot by the digest of
-//! its manifest. `lockstep-machine` defines the contents of the chunks.
+//! A manifest is a file that lists the snapshot's chunks by digest. Its encoding is canonical and depends only on the
+//! replicated state. Equal states therefore have equal manifests, and replicas agree on a snapshot by the digest of its
+//! manifest. The module `sheets` has that encoding, and `lockstep-machine` defines the contents of the chunks.
+
+mod sheets;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_types::codec::{Reader, Writer};
-use lockstep_types::limits::FORMAT_VERSION;
+use lockstep_types::codec::Reader;
 use lockstep_types::{BlockRef, Configuration, DecodeError, Digest, Height, LogTime, ServiceId, SnapshotRef};
 
 use crate::sealed;
 
-/// The maximum number of chunks in a snapshot. It ensures that a manifest fits into one message, and it bounds the
-/// memory that a peer's manifest can take. Chunks average at least 256 KiB, so this is enough for a state of 16 GiB.
-pub(crate) const CHUNKS_MAX: usize = 1 << 16;
+pub(crate) use sheets::Listing;
+pub use sheets::PartialManifest;
 
 const MANIFEST_PREFIX: &str = "snapshot-";
 const BASE_PREFIX: &str = "beginning-";
@@ -54,21 +55,14 @@ pub struct Manifest {
     pub digest: Digest,
     /// The chunks of the state, in order.
     pub chunks: Vec<Chunk>,
+    /// The number of chunks in each sheet, if the manifest is too long for one message.
+    pub sheet_chunks: Option<NonZeroU32>,
 }
 
 impl Manifest {
-    /// Returns the canonical encoding. Every future format must start with the version and the service id, so that a
-    /// newer manifest can be distinguished from a corrupt one.
+    /// Returns the canonical encoding.
     pub fn encode(&self) -> Bytes {
-        let mut out = Writer::with_capacity(128 + 36 * self.chunks.len());
-        out.u16(FORMAT_VERSION).raw(self.service.as_bytes());
-        out.view(self.block.view).height(self.block.height).raw(self.block.hash.as_bytes());
-        out.u64(self.log_time.as_millis()).bytes(&self.configuration.encode()).raw(self.digest.as_bytes());
-        out.u32(u32::try_from(self.chunks.len()).expect("the chunk count fits into 32 bits"));
-        for chunk in &self.chunks {
-            out.raw(chunk.digest.as_bytes()).u32(chunk.bytes);
-        }
-        Bytes::from(out.finish())
+        self.pieces().concat().into()
     }
 
     /// Decodes the canonical encoding.
@@ -77,23 +71,9 @@ impl Manifest {
     /// The input is truncated or has trailing bytes, a field is out of range, or the format is newer.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        reader.version("manifest")?;
-        let service = reader.service("manifest service")?;
-        let view = reader.view("manifest block")?;
-        let height = reader.height("manifest block")?;
-        let block = BlockRef { view, height, hash: reader.digest("manifest block")? };
-        let log_time = reader.log_time("manifest log time")?;
-        let configuration = Configuration::decode(reader.bytes("manifest configuration")?)?;
-        let digest = reader.digest("manifest state")?;
-        let count = reader.u32("chunk count")? as usize;
-        if count > CHUNKS_MAX || height == Height::ZERO {
-            return Err(DecodeError::OutOfRange { what: "manifest" });
-        }
-        let chunks = (0..count)
-            .map(|_| Ok(Chunk { digest: reader.digest("chunk digest")?, bytes: reader.u32("chunk size")? }))
-            .collect::<Result<_, DecodeError>>()?;
+        let manifest = PartialManifest::read_whole(&mut reader)?;
         reader.finish("manifest")?;
-        Ok(Manifest { service, block, log_time, configuration, digest, chunks })
+        Ok(manifest)
     }
 
     /// Returns the contents of the manifest's file: the canonical encoding followed by its digest.
@@ -124,7 +104,7 @@ impl Manifest {
 
     /// Returns the identifier of the snapshot.
     pub fn reference(&self) -> SnapshotRef {
-        SnapshotRef { block: self.block, manifest: Digest::of(&self.encode()) }
+        SnapshotRef { block: self.block, manifest: Digest::of(&self.pieces()[0]) }
     }
 
     /// Returns the name of the manifest's file.
@@ -146,8 +126,8 @@ pub struct Snapshot {
     pub manifest: Manifest,
     /// The identifier of the snapshot.
     pub reference: SnapshotRef,
-    /// The manifest's canonical encoding.
-    pub encoded: Bytes,
+    /// The root and the sheets of the manifest.
+    pieces: BTreeMap<Digest, Bytes>,
     /// The size of each chunk.
     sizes: BTreeMap<Digest, u32>,
 }
@@ -156,9 +136,15 @@ impl Snapshot {
     /// Indexes a manifest. This encodes it and sorts its chunks.
     pub fn new(manifest: Manifest) -> Arc<Self> {
         let sizes = manifest.chunks.iter().map(|chunk| (chunk.digest, chunk.bytes)).collect();
-        let encoded = manifest.encode();
-        let reference = SnapshotRef { block: manifest.block, manifest: Digest::of(&encoded) };
-        Arc::new(Snapshot { manifest, reference, encoded, sizes })
+        let pieces = Vec::from_iter(manifest.pieces().into_iter().map(|piece| (Digest::of(&piece), piece)));
+        let (root, _) = pieces[0];
+        let reference = SnapshotRef { block: manifest.block, manifest: root };
+        Arc::new(Snapshot { manifest, reference, pieces: pieces.into_iter().collect(), sizes })
+    }
+
+    /// Returns the root or the sheet of the manifest that has this digest.
+    pub fn manifest_piece(&self, digest: Digest) -> Option<&Bytes> {
+        self.pieces.get(&digest)
     }
 
     /// Returns the height of the last block that the snapshot covers.
@@ -241,6 +227,7 @@ pub(crate) mod tests {
             configuration: configuration(),
             digest: Digest::of(b"state"),
             chunks: vec![Chunk::of(b"one"), Chunk::of(b"two")],
+            sheet_chunks: None,
         }
     }
 
