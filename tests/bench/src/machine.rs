@@ -74,6 +74,12 @@ pub fn dirtied_by(process: u32) -> io::Result<u64> {
     counter(&format!("/proc/{process}/io"), "write_bytes:")
 }
 
+/// Returns the bytes that a process has passed to and from the kernel with reads and writes.
+pub fn transferred_by(process: u32) -> io::Result<u64> {
+    let file = format!("/proc/{process}/io");
+    Ok(counter(&file, "rchar:")? + counter(&file, "wchar:")?)
+}
+
 /// Returns the number on the line of a file that starts with `label`.
 fn counter(file: &str, label: &str) -> io::Result<u64> {
     let text = fs::read_to_string(file)?;

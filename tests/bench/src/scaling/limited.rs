@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::recovery::{self, CatchUp, Load};
+use super::recovery::{self, CatchUp, Load, MEBIBYTE, RESTART_SECONDS_MAX};
 use super::service::{Service, timed};
 use crate::BenchError;
 use crate::etcd::Contender;
@@ -17,7 +17,6 @@ use crate::samples::{CONCURRENCY_LEVELS, Target};
 
 /// The size of each value. With smaller ones, etcd's index of the keys alone would exceed the limit.
 pub(super) const VALUE_BYTES: usize = 1024;
-const RESTART_SECONDS_MAX: f64 = 5.0;
 const RESTART_GROWTH_MAX: f64 = 2.0;
 const DELAY_SECONDS_MAX: f64 = 1.0;
 
@@ -93,10 +92,10 @@ pub(super) fn measure(
     let mut limited = Limited { contender, bytes, reads, overwrites, anonymous, recovery: None };
     eprintln!("{limited:?}");
     if contender == Contender::Lockstep {
-        let restart = recovery::restart(rig, &mut service.system, "under a memory limit")?.elapsed;
         // With fewer writers than the highest rate was measured with, late writes would queue in the generator.
         let writers = (CONCURRENCY_LEVELS[0].requests() as u64).min(service.shape.keys);
         let load = Load { rate: (overwrites / 2.0) as u32 + 1, writers };
+        let restart = recovery::restart(rig, service, load, "under a memory limit")?.elapsed;
         limited.recovery = Some((restart, recovery::catch_up(rig, service, load, time / 5)?));
     }
     Ok(limited)
@@ -112,7 +111,8 @@ impl Limited {
 pub(super) fn goals(all: &[Limited], mut goal: impl FnMut(String, Target, f64)) {
     let mut first_restart = None;
     for own in all {
-        let Some((restart, CatchUp { during, disk_stall, .. })) = own.recovery else { continue };
+        let Some((restart, catch_up)) = own.recovery else { continue };
+        let CatchUp { during, disk_stall, .. } = catch_up;
         let (with, restart) = (format!("with {} MiB under the limit", own.mebibytes()), restart.as_secs_f64());
         goal(format!("seconds of a restart {with}"), Target::AtMost(RESTART_SECONDS_MAX), restart);
         if let Some(first) = first_restart {
@@ -122,6 +122,7 @@ pub(super) fn goals(all: &[Limited], mut goal: impl FnMut(String, Target, f64)) 
                 restart / first,
             );
         }
+        goal(format!("MiB per second of a replacement {with}"), catch_up.goal(), catch_up.rate() / MEBIBYTE);
         let delay = during.max_millis / 1e3 - disk_stall.as_secs_f64();
         let name = format!("seconds of the slowest write in a replacement {with}, above the disk's longest stall");
         goal(name, Target::AtMost(DELAY_SECONDS_MAX), delay);

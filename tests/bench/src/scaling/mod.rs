@@ -1,6 +1,7 @@
 //! Measures how Lockstep scales with keys, value size, clients and replicas, how it recovers a large state, and how it
 //! serves one that is larger than its memory.
 
+mod large;
 mod limited;
 mod recovery;
 mod results;
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
 
+use self::recovery::STEADY_LOAD;
 use self::results::{Point, Results};
 pub(crate) use self::service::{KEY_BYTES, KEY_OVERHEAD, SNAPSHOTS_TAKEN, Service, Shape};
 use self::service::{Overwrites, timed};
@@ -82,6 +84,10 @@ pub(crate) struct Options {
     #[arg(long, value_name = "MIB", default_value_t = 512, value_parser = value_parser!(u64).range(64..=1 << 20))]
     memory: u64,
 
+    /// The size of the state in the part large, which has one replica with 1 GiB of memory
+    #[arg(long, value_name = "MIB", default_value_t = 20 << 10, value_parser = value_parser!(u64).range(16..=1 << 20))]
+    large_state: u64,
+
     /// Skip etcd above this number of keys
     #[arg(long, value_name = "COUNT", default_value_t = 1_000_000)]
     etcd_keys_max: u64,
@@ -101,6 +107,7 @@ enum Part {
     Restart,
     CatchUp,
     Memory,
+    Large,
 }
 
 impl Options {
@@ -143,6 +150,9 @@ pub(crate) fn measure(options: &Options, replica: &Path, rig: &Rig<'_>) -> Resul
     for &keys in options.limited_keys.iter().filter(|_| options.has(Part::Memory)) {
         let shape = Shape { keys, value_bytes: limited::VALUE_BYTES, memory: Some(options.memory << 20), ..base };
         programs.iter().try_for_each(|&(contender, program)| bench.limited(contender, program, shape))?;
+    }
+    if programs[0].0 == Contender::Lockstep && options.has(Part::Large) {
+        bench.large(replica)?;
     }
     Ok(Results { repeated: rig.repeated.take(), ..bench.results })
 }
@@ -227,21 +237,42 @@ impl Bench<'_> {
         }
     }
 
+    fn large(&mut self, program: &Path) -> Result<(), BenchError> {
+        let value_bytes = VALUE_BYTES_MAX as usize;
+        let keys = (self.options.large_state << 20).div_ceil((KEY_BYTES + value_bytes) as u64);
+        let shape = Shape { keys, value_bytes, replicas: 1, memory: Some(large::MEMORY_MIB << 20) };
+        match limited::Cgroups::new(self.rig.folder, program, large::MEMORY_MIB) {
+            Ok(cgroups) => self.attempt(Contender::Lockstep, &cgroups.program, shape, |bench, service| {
+                bench.results.large = Some(large::measure(bench.rig, service, bench.time)?);
+                Ok(())
+            }),
+            Err(error) => {
+                self.results.skipped.push(format!("one replica with a large state: no cgroup: {error}"));
+                Ok(())
+            }
+        }
+    }
+
     fn recover(&mut self, service: &mut Service) -> Result<(), BenchError> {
         let rig = self.rig;
         if self.options.has(Part::Restart) {
-            self.results.restarts.push(recovery::restart(rig, &mut service.system, "after the fill")?);
+            self.results.restarts.push(recovery::restart(rig, service, STEADY_LOAD, "after the fill")?);
             let Overwrites { elapsed, cycles, .. } = service.overwrite_cycles(rig, Duration::ZERO)?;
-            self.results.restarts.push(recovery::restart(rig, &mut service.system, "after overwrites and a snapshot")?);
+            self.results.restarts.push(recovery::restart(
+                rig,
+                service,
+                STEADY_LOAD,
+                "after overwrites and a snapshot",
+            )?);
             let quarter = Span::Timed { warm_up: Duration::ZERO, measured: elapsed / (4 * cycles.unwrap_or(1)) };
             for when in ["a quarter of a snapshot cycle later", "half a cycle later", "three quarters of a cycle later"]
             {
                 service.overwrite(rig, CONCURRENCY_LEVELS[0], quarter)?;
-                self.results.restarts.push(recovery::restart(rig, &mut service.system, when)?);
+                self.results.restarts.push(recovery::restart(rig, service, STEADY_LOAD, when)?);
             }
         }
         if self.options.has(Part::CatchUp) {
-            self.results.catch_up = Some(recovery::catch_up(rig, service, recovery::STEADY_LOAD, self.time)?);
+            self.results.catch_up = Some(recovery::catch_up(rig, service, STEADY_LOAD, self.time)?);
         }
         Ok(())
     }

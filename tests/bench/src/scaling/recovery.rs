@@ -11,12 +11,17 @@ use super::service::Service;
 use crate::BenchError;
 use crate::rig::Rig;
 use crate::rounds::io;
+use crate::samples::Target;
 use crate::systems::System;
 use crate::workload::Random;
 use crate::writers::{self, Period, Writers};
 
 /// The usual load during a catch-up.
 pub(super) const STEADY_LOAD: Load = Load { rate: 2000, writers: 64 };
+pub(super) const RESTART_SECONDS_MAX: f64 = 3.0;
+/// The goal for the rate of a catch-up, unless half of the disk's rate is less.
+const CATCH_UP_MEBIBYTES_MIN: f64 = 60.0;
+pub(super) const MEBIBYTE: f64 = (1 << 20) as f64;
 /// The number of periods that measure the load before a catch-up.
 const BASELINE_PERIODS: usize = 5;
 /// The size of each synced write that measures the disk, and the largest number of them.
@@ -54,17 +59,51 @@ pub(super) struct CatchUp {
     pub(super) disk_stall: Duration,
 }
 
-/// Kills a follower of an idle service, and measures it from its start until it is ready.
-pub(super) fn restart(rig: &Rig<'_>, system: &mut System, when: &'static str) -> Result<Restart, BenchError> {
-    rig.await_idle(system)?;
-    let follower = follower(rig, system)?;
-    system.kill(follower)?;
-    let began = Instant::now();
-    system.restart(follower)?;
-    system.await_ready(follower, &rig.runtime, &mut |system| system.check(rig.interrupted))?;
-    let restart = Restart { when, elapsed: began.elapsed(), cpu: system.process(follower).cpu()? };
+impl CatchUp {
+    /// Returns the bytes per second.
+    pub(super) fn rate(&self) -> f64 {
+        self.bytes as f64 / self.elapsed.as_secs_f64()
+    }
+
+    /// Returns the MiB per second that are the goal on this disk.
+    pub(super) fn goal(&self) -> Target {
+        Target::AtLeast(CATCH_UP_MEBIBYTES_MIN.min((self.disk_rate / MEBIBYTE / 2.0).round()))
+    }
+}
+
+/// Kills a follower that has just been busy, and measures it from its start until it is ready. A load runs meanwhile.
+pub(super) fn restart(
+    rig: &Rig<'_>,
+    service: &mut Service,
+    load: Load,
+    when: &'static str,
+) -> Result<Restart, BenchError> {
+    let follower = follower(rig, &mut service.system)?;
+    let mut writers = start_writers(service, load)?;
+    let elapsed = kill_and_restart(rig, &mut service.system, follower)?;
+    let restart = Restart { when, elapsed, cpu: service.system.process(follower).cpu()? };
+    writers.stop()?;
     eprintln!("{restart:?}");
     Ok(restart)
+}
+
+/// Returns the time from the start of the new process until it is ready.
+pub(super) fn kill_and_restart(
+    rig: &Rig<'_>,
+    system: &mut System,
+    replica: SocketAddr,
+) -> Result<Duration, BenchError> {
+    system.kill(replica)?;
+    let began = Instant::now();
+    system.restart(replica)?;
+    system.await_ready(replica, &rig.runtime, &mut |system| system.check(rig.interrupted))?;
+    Ok(began.elapsed())
+}
+
+fn start_writers(service: &Service, Load { rate, writers }: Load) -> Result<Writers, BenchError> {
+    let shape = service.shape;
+    let plan = writers::Plan { values: shape.values(), keys: shape.keys, is_fresh: false, writers, rate: Some(rate) };
+    Writers::start(&service.system, plan)
 }
 
 /// Replaces a follower with an empty replica under a load, which first runs alone for several periods of length
@@ -72,19 +111,19 @@ pub(super) fn restart(rig: &Rig<'_>, system: &mut System, when: &'static str) ->
 pub(super) fn catch_up(
     rig: &Rig<'_>,
     service: &mut Service,
-    Load { rate, writers }: Load,
+    load: Load,
     baseline: Duration,
 ) -> Result<CatchUp, BenchError> {
-    let (system, shape, runtime) = (&mut *service.system, service.shape, &rig.runtime);
+    let runtime = &rig.runtime;
     // After two snapshots the log is compacted and short, so the new replica fetches the state and replays little.
     for _ in 0..2 {
-        system.snapshot(runtime, &mut |system| system.check(rig.interrupted))?;
+        service.system.snapshot(runtime, &mut |system| system.check(rig.interrupted))?;
     }
-    rig.await_idle(system)?;
-    let (values, keys, rate) = (shape.values(), shape.keys, Some(rate));
-    let follower = follower(rig, system)?;
-    let plan = writers::Plan { values, keys, is_fresh: false, writers, rate };
-    let mut writers = Writers::start(system, plan)?;
+    rig.await_idle(&mut service.system)?;
+    let follower = follower(rig, &mut service.system)?;
+    let mut writers = start_writers(service, load)?;
+    let shape = service.shape;
+    let system = &mut *service.system;
     let mut tick = |system: &mut System| system.check(rig.interrupted);
     let mut observe = |time: Duration| {
         let began = Instant::now();

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use super::Part;
+use super::large::Large;
 use super::limited::{self, Limited};
-use super::recovery::{CatchUp, Restart, STEADY_LOAD};
+use super::recovery::{CatchUp, MEBIBYTE, RESTART_SECONDS_MAX, Restart, STEADY_LOAD};
 use super::service::Overwrites;
 use crate::BenchError;
 use crate::chart::{Chart, Panel};
@@ -17,12 +18,9 @@ use crate::workload::KEYS;
 const RATE_GOALS: [(u64, f64); 2] = [(1_000_000, 0.85), (10_000_000, 0.7)];
 const AMPLIFICATION_MAX: f64 = 3.5;
 const MEMORY_PER_KEY_MAX: f64 = 360.0;
-/// The number of keys for which the goal of a restart is set. With fewer, buffers distort the memory per key.
+/// The number of keys from which the goal for memory applies. With fewer, buffers distort the memory per key.
 const LARGE_KEYS: u64 = 1_000_000;
-const RESTART_SECONDS_MAX: f64 = 3.0;
-const DISK_SHARE_MIN: f64 = 0.5;
 const P99_GROWTH_MAX: f64 = 2.0;
-const MEBIBYTE: f64 = (1 << 20) as f64;
 
 /// One measurement in a series.
 #[derive(Clone, Copy, Debug)]
@@ -87,6 +85,7 @@ pub(crate) struct Results {
     pub(super) catch_up: Option<CatchUp>,
     pub(super) memory_mib: u64,
     pub(super) limited: Vec<Limited>,
+    pub(super) large: Option<Large>,
     /// The services that were not measured, each with the reason.
     pub(super) skipped: Vec<String>,
     pub(crate) failed: Vec<String>,
@@ -133,6 +132,9 @@ impl Results {
         let head = ["catch-up, MiB", "seconds", "MiB/s", "disk, MiB/s", &before, "during it, ms"];
         section(&mut out, &head, catch_up.collect());
         limited::table(&mut out, &self.limited, self.memory_mib);
+        if let Some(large) = &self.large {
+            large.table(&mut out);
+        }
         Ok(out)
     }
 
@@ -154,25 +156,20 @@ impl Results {
                 goal(format!("{} {}", figure.title, with(point.position)), Target::AtMost(most), (figure.of)(point));
             }
         }
-        for Restart { when, elapsed, .. } in self.restarts.iter().filter(|_| self.recovery_keys == LARGE_KEYS) {
-            let what = format!("seconds of a restart {}, {when}", with(LARGE_KEYS));
+        for Restart { when, elapsed, .. } in &self.restarts {
+            let what = format!("seconds of a restart {}, {when}", with(self.recovery_keys));
             goal(what, Target::AtMost(RESTART_SECONDS_MAX), elapsed.as_secs_f64());
         }
         if let Some(it) = &self.catch_up {
-            let what = "catch-up: rate against the disk's synced writes".to_owned();
-            goal(what, Target::AtLeast(DISK_SHARE_MIN), it.rate() / it.disk_rate);
+            goal("catch-up: MiB per second".to_owned(), it.goal(), it.rate() / MEBIBYTE);
             let what = "catch-up: p99 of writes against that before".to_owned();
             goal(what, Target::AtMost(P99_GROWTH_MAX), it.during.p99_millis / it.before.p99_millis);
         }
-        limited::goals(&self.limited, goal);
+        limited::goals(&self.limited, &mut goal);
+        if let Some(large) = &self.large {
+            large.goals(goal);
+        }
         goals
-    }
-}
-
-impl CatchUp {
-    /// Returns the bytes per second.
-    fn rate(&self) -> f64 {
-        self.bytes as f64 / self.elapsed.as_secs_f64()
     }
 }
 

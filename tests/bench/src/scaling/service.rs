@@ -51,8 +51,13 @@ impl Shape {
 
     fn misfit_in(self, memory: u64, space: u64) -> Option<String> {
         // The disk holds three snapshots, the log of up to three cycles and spare segments. A run under a memory limit
-        // overwrites too little for that.
-        let each_on_disk = if self.memory.is_some() { 4 } else { 6 } * self.bytes() + (512 << 20);
+        // overwrites too little for that, and that of a single replica hardly anything.
+        let copies = match self.memory {
+            None => 6.0,
+            Some(_) if self.replicas > 1 => 4.0,
+            Some(_) => 2.5,
+        };
+        let each_on_disk = (copies * self.bytes() as f64) as u64 + (512 << 20);
         let each_in_memory = self.memory.unwrap_or((self.bytes() + self.keys * KEY_OVERHEAD) * 5 / 4);
         [("memory", each_in_memory, memory), ("disk space", each_on_disk, space)].into_iter().find_map(
             |(what, each, free)| {
@@ -108,6 +113,11 @@ impl Service {
         Ok(Service { system, shape, memory_per_key, api, values })
     }
 
+    /// Verifies a sample of the keys.
+    pub(super) fn read_back(&mut self, rig: &Rig<'_>) -> Result<(), BenchError> {
+        rig.read_back(&mut self.system, self.api, &self.values, self.shape.keys, false)
+    }
+
     /// Reads random keys with 1,024 requests in flight.
     pub(super) fn read(&mut self, rig: &Rig<'_>, span: Span<'_>) -> Result<Sample, BenchError> {
         let api = if self.api.is_etcd() { Api::EtcdRange } else { Api::StreamRead };
@@ -135,7 +145,7 @@ impl Service {
             totals = (measured.completed, measured.elapsed);
             Ok(measured)
         })?;
-        rig.read_back(&mut self.system, self.api, &self.values, self.shape.keys, false)?;
+        self.read_back(rig)?;
         let value_bytes = totals.0 as f64 * self.shape.value_bytes as f64;
         let [device, dirtied] = [0, 1].map(|index| (written[1][index] - written[0][index]) as f64 / value_bytes);
         let amplification = device / f64::from(self.shape.replicas);
