@@ -343,7 +343,7 @@ impl<D: Disk> Engine<D> {
                 if !damaged.is_empty() {
                     self.scrubber.request_snapshots(now);
                 }
-                self.snapshots.on_verified(&damaged, rest, out);
+                self.snapshots.on_verified(&damaged, rest);
             }
             JobDone::Repairing(repair) => out.start_job(Job::Repair(repair)),
             JobDone::Repaired(outcome) => self.snapshots.on_repaired(now, outcome),

@@ -25,6 +25,10 @@ impl<D: Disk> Engine<D> {
     pub(super) fn poll_snapshots(&mut self, now: Moment) {
         let health = self.divergence.health();
 
+        // A state on its way into memory needs the disk more urgently.
+        if !self.spill.is_warming_up() {
+            self.snapshots.continue_verification(&mut self.out);
+        }
         self.snapshots.observe_runs(self.execution.summary());
         if self.needs_vouched_snapshot() {
             self.snapshots.fetch_vouched(&self.model);
@@ -78,8 +82,8 @@ impl<D: Disk> Engine<D> {
         byzantine.replica().needs_snapshot() && byzantine.replica().trusts_epoch()
     }
 
-    /// Returns whether new snapshots are overdue, or needed to replace damaged files or to return space. A halted
-    /// replica does not compact its log, so it wants them only for a comparison.
+    /// Returns whether new snapshots are overdue, or needed to replace damaged files, to return space or to complete a
+    /// mirror. A halted replica does not compact its log, so it wants them only for a comparison.
     pub(super) fn wants_snapshots(&self, now: Moment) -> bool {
         if self.divergence.awaits_snapshot() {
             return true;
@@ -91,7 +95,13 @@ impl<D: Disk> Engine<D> {
         let needs_space = self.is_byzantine() && self.space.wants_snapshot();
         let is_overdue = self.snapshots.is_overdue(self.execution.summary());
         let keeps_garbage = self.snapshots.keep_garbage(self.execution.summary());
-        needs_space || is_overdue || keeps_garbage || self.scrubber.wants_snapshots(now, &self.log, &self.snapshots)
+        // One attempt is enough. A mirror is not worth snapshots of the whole service that keep failing here.
+        let needs_base = self.spill.lacks_base_since().is_some_and(|since| !self.snapshots.has_attempt_above(since));
+        needs_space
+            || is_overdue
+            || keeps_garbage
+            || needs_base
+            || self.scrubber.wants_snapshots(now, &self.log, &self.snapshots)
     }
 
     /// Tells the peers which snapshots this replica keeps, and whether it wants a new one.
@@ -134,6 +144,7 @@ impl<D: Disk> Engine<D> {
             consensus: &self.model,
             is_disk_tight: self.snapshots.is_disk_tight(),
             is_halted: self.divergence.is_halted(),
+            is_rebuilding: self.execution.is_rebuilding(),
             busy_time: self.execution.busy_time(),
         };
         self.execution.rearrange(|executor| self.spill.poll(now, executor, &situation, &mut self.out));

@@ -136,6 +136,11 @@ impl Snapshots {
         self.writer.prepare(write, progress, damaged.clone());
     }
 
+    /// Returns whether this process has started to write a snapshot above `height`.
+    pub fn has_attempt_above(&self, height: Height) -> bool {
+        self.last_attempt.0 > height
+    }
+
     /// Returns whether the leader may propose a snapshot command now.
     pub fn admit_proposal(&mut self, now: Moment) -> bool {
         !self.writer.is_busy() && self.proposals.admit(now, self.catalog.awaits_agreement())

@@ -65,6 +65,7 @@ pub(crate) use startup::read_all_manifests;
 
 use crate::consensus::{ConsensusView, CrashConsensus};
 use crate::damage::Damage;
+use crate::snapshot_files::manifest::Chunk;
 use crate::snapshot_files::manifest::Manifest;
 use crate::snapshot_files::{MachineSpec, SnapshotError};
 
@@ -197,6 +198,8 @@ pub(crate) struct Snapshots {
     listed_at_start: Option<BTreeSet<String>>,
     /// Whether startup is still verifying the chunks that it has not read.
     is_verifying: bool,
+    /// The chunks that wait for the next job of that.
+    unverified: Option<Vec<Chunk>>,
     last_error: Option<String>,
     /// Damage that has not been reported to the host yet.
     unreported: Vec<Damage>,

@@ -71,6 +71,7 @@ impl Snapshots {
             holds: super::Holds::default(),
             listed_at_start: None,
             is_verifying: false,
+            unverified: None,
             last_error: None,
             unreported: Vec::new(),
         };
@@ -296,8 +297,8 @@ impl Snapshots {
         }
     }
 
-    /// Handles the result of a verification job and starts the next one.
-    pub fn on_verified(&mut self, damaged: &[SnapshotError], rest: Vec<Chunk>, out: &mut OutputBuffer) {
+    /// Handles the result of a verification job.
+    pub fn on_verified(&mut self, damaged: &[SnapshotError], rest: Vec<Chunk>) {
         for error in damaged {
             if error.damaged_chunk().is_some_and(|chunk| self.catalog.keeps_chunk(chunk)) {
                 self.record_damage(error);
@@ -306,7 +307,15 @@ impl Snapshots {
                 self.unreported.push(damage);
             }
         }
-        self.verify_next(rest, out);
+        self.unverified = Some(rest);
+    }
+
+    /// Starts the next verification job, if the last one has ended.
+    #[inline]
+    pub fn continue_verification(&mut self, out: &mut OutputBuffer) {
+        if let Some(rest) = self.unverified.take() {
+            self.verify_next(rest, out);
+        }
     }
 
     /// Starts a job for the next chunks that are still in use. Jobs run in order, so no sweep removes them first.

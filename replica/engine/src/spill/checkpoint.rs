@@ -19,7 +19,7 @@ use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{BlockRef, Height, planted};
 use lockstep_wal::Disk;
 
-use super::{RETRY, Situation};
+use super::{REPLAY_SLOWDOWN, RETRY, Situation};
 use crate::consensus::ConsensusView;
 use crate::damage::Damage;
 use crate::jobs::Job;
@@ -33,7 +33,7 @@ use crate::snapshot_files::packs::file_name;
 pub const FILE: &str = "checkpoint";
 
 /// The blocks between two seals of a mirrored state.
-const MIRRORED_BLOCKS_MAX: u64 = 8192;
+const MIRRORED_BLOCKS_MAX: u64 = 4096;
 
 /// A state that is wholly in its files, and its last block.
 #[derive(Debug)]
@@ -156,10 +156,14 @@ impl Checkpoints {
         if !state.has_complete_layers() || situation.is_halted || self.next.is_some() {
             return false;
         }
-        self.is_outdated
-            || state.lineage() != self.sealed_lineage
-            || situation.busy_time - self.sealed_busy_time >= self.interval
-            || (state.is_mirrored() && state.applied().above(self.sealed_height) >= MIRRORED_BLOCKS_MAX)
+        let busy_time = situation.busy_time - self.sealed_busy_time;
+        let is_replay_long = if state.is_mirrored() {
+            let blocks = state.applied().above(self.sealed_height);
+            busy_time * REPLAY_SLOWDOWN >= self.interval || blocks >= MIRRORED_BLOCKS_MAX
+        } else {
+            busy_time >= self.interval
+        };
+        is_replay_long || self.is_outdated || state.lineage() != self.sealed_lineage
     }
 
     pub(super) fn on_sealed(&mut self, state: &Executor, situation: &Situation<'_, impl ConsensusView>) {

@@ -13,12 +13,16 @@ use std::sync::Arc;
 
 use lockstep_consensus::Moment;
 use lockstep_machine::{Executor, SpillOptions, Volume, WarmUp};
+use lockstep_types::Height;
 
 use crate::jobs::Job;
 use crate::output::OutputBuffer;
 
 /// Microseconds between the failure of a mirror or a warm-up and the next attempt.
 const PAUSE: u64 = 60_000_000;
+/// The most microseconds for which a warm-up leaves the processor to the replay that makes the replica ready. A longer
+/// replay is faster in memory.
+const REPLAY_FIRST: u64 = 2_000_000;
 /// The consensus thread applies the last writes that a warm-up lacks, if they are this fraction of the recent ones.
 const LAST_STEP_DIVISOR: u64 = 64;
 /// The fraction of the cache that is left at least while a warm-up needs the memory.
@@ -31,6 +35,7 @@ pub(super) struct Conditions<'a> {
     pub volume: &'a Arc<Volume>,
     pub is_disk_tight: bool,
     pub is_halted: bool,
+    pub is_rebuilding: bool,
     /// Whether the last attempt to write a run has failed.
     pub is_refused: bool,
 }
@@ -53,12 +58,16 @@ pub(super) struct Mirror {
     has_fault: bool,
     /// Whether a state has outgrown the memory of this process.
     has_outgrown: bool,
+    /// The height at which the mirror has started, until it has a base or ends.
+    pub lacks_base_since: Option<Height>,
 }
 
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
     Idle,
+    /// The warm-up starts once the state is rebuilt, or at this time.
+    Deferred(Moment),
     /// A job has the warm-up.
     Running,
     /// The same, but only the latest writes are missing. Blocks wait, or a busy state would always be ahead.
@@ -70,14 +79,19 @@ enum Stage {
 impl Mirror {
     #[inline]
     pub fn is_idle(&self) -> bool {
-        matches!(self.warm_up, Stage::Idle) && !self.has_fault
+        matches!(self.warm_up, Stage::Idle) && !self.has_fault && self.lacks_base_since.is_none()
+    }
+
+    /// Returns whether the state is on its way into memory.
+    pub fn is_warming_up(&self) -> bool {
+        !matches!(self.warm_up, Stage::Idle)
     }
 
     /// Returns whether blocks must wait for the warm-up. `is_behind` says that it lacks many writes.
     #[inline]
     pub fn holds_blocks(&self, is_behind: bool) -> bool {
         match self.warm_up {
-            Stage::Idle | Stage::Returned(_) => false,
+            Stage::Idle | Stage::Deferred(_) | Stage::Returned(_) => false,
             Stage::Running => is_behind,
             Stage::Finishing => true,
         }
@@ -103,25 +117,18 @@ impl Mirror {
         out: &mut OutputBuffer,
     ) -> Change {
         let has_fault = std::mem::take(&mut self.has_fault);
+        if !state.is_mirrored() || state.has_complete_layers() {
+            self.lacks_base_since = None;
+        }
         // Each step takes the journal, which may let blocks continue.
         let unchanged = if matches!(self.warm_up, Stage::Returned(_)) { Change::Journal } else { Change::None };
         if self.continue_warm_up(now, state, conditions, out) {
             return Change::WarmedUp;
         }
-        let Conditions { options, volume, is_disk_tight, is_halted, is_refused } = conditions;
+        let Conditions { options, volume, is_disk_tight, is_halted, is_refused, .. } = conditions;
         let may_start = now >= self.paused_until && !is_halted;
-
+        self.start_warm_up(now, state, may_start, conditions, out);
         if state.has_spilled() {
-            // Without the margin, a state near the limit would go back and forth.
-            let limit = if self.has_outgrown { options.resident_bytes / 4 * 3 } else { options.resident_bytes };
-            if may_start && matches!(self.warm_up, Stage::Idle) && state.entry_bytes() < limit {
-                // The tree takes the place of the caches.
-                let spare_bytes = usize::try_from(options.resident_bytes - state.entry_bytes()).unwrap_or(usize::MAX);
-                let cache_bytes = options.sizes.cache;
-                volume.resize_cache(spare_bytes.clamp(cache_bytes / CACHE_LEFT_DIVISOR, cache_bytes));
-                self.warm_up = Stage::Running;
-                out.start_job(Job::WarmUp(state.start_warm_up(volume)));
-            }
             return unchanged;
         }
 
@@ -131,6 +138,7 @@ impl Mirror {
                 return Change::None;
             }
             state.start_mirror(volume);
+            self.lacks_base_since = Some(state.applied());
             return Change::Journal;
         }
 
@@ -145,6 +153,39 @@ impl Mirror {
         out.start_job(Job::Discard(Box::new(state.share())));
         state.stop_journal();
         Change::Journal
+    }
+
+    /// Starts to read a state into memory if it has spilled and fits.
+    fn start_warm_up(
+        &mut self,
+        now: Moment,
+        state: &mut Executor,
+        may_start: bool,
+        Conditions { options, volume, is_rebuilding, .. }: Conditions,
+        out: &mut OutputBuffer,
+    ) {
+        let start_at = match self.warm_up {
+            Stage::Idle => now.plus(REPLAY_FIRST),
+            Stage::Deferred(start_at) => start_at,
+            Stage::Running | Stage::Finishing | Stage::Returned(_) => return,
+        };
+        // Without the margin, a state near the limit would go back and forth.
+        let limit = if self.has_outgrown { options.resident_bytes / 4 * 3 } else { options.resident_bytes };
+        if !(may_start && state.has_spilled() && state.entry_bytes() < limit) {
+            self.warm_up = Stage::Idle;
+            return;
+        }
+        if is_rebuilding && now < start_at {
+            self.warm_up = Stage::Deferred(start_at);
+            return;
+        }
+
+        // The tree takes the place of the caches.
+        let spare_bytes = usize::try_from(options.resident_bytes - state.entry_bytes()).unwrap_or(usize::MAX);
+        let cache_bytes = options.sizes.cache;
+        volume.resize_cache(spare_bytes.clamp(cache_bytes / CACHE_LEFT_DIVISOR, cache_bytes));
+        self.warm_up = Stage::Running;
+        out.start_job(Job::WarmUp(state.start_warm_up(volume)));
     }
 
     /// Starts the next step of a warm-up, or ends it. Returns true if the state is now in memory.

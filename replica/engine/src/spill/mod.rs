@@ -13,6 +13,7 @@ use std::sync::Arc;
 use lockstep_consensus::Moment;
 use lockstep_machine::{COMPACTION_LEVELS, Compacted, Executor, FileId, Replacement, Retired};
 use lockstep_machine::{SpillOptions, Volume, WarmUp};
+use lockstep_types::Height;
 
 use checkpoint::Checkpoints;
 use mirror::{Change, Conditions, Mirror};
@@ -24,6 +25,10 @@ use crate::output::{NEVER, OutputBuffer};
 
 /// Microseconds before a failed compaction or removal is tried again.
 const RETRY: u64 = 1_000_000;
+
+/// A restart replays the last blocks of a mirrored state on the disk, and with cold caches. The state is therefore sealed
+/// this many times as often as one that has spilled.
+const REPLAY_SLOWDOWN: u64 = 4;
 
 /// While the disk refuses the recent writes, the service takes no further ones from this multiple of their limit on.
 const EXHAUSTED_FACTOR: u64 = 2;
@@ -51,6 +56,7 @@ pub(crate) struct Situation<'a, C> {
     pub consensus: &'a C,
     pub is_disk_tight: bool,
     pub is_halted: bool,
+    pub is_rebuilding: bool,
     /// The microseconds for which this process has executed blocks.
     pub busy_time: u64,
 }
@@ -191,6 +197,16 @@ impl Spill {
         self.mirror.on_step(warm_up);
     }
 
+    #[inline]
+    pub fn is_warming_up(&self) -> bool {
+        self.mirror.is_warming_up()
+    }
+
+    /// Returns the height at which a mirror has started that still waits for a snapshot as its base.
+    pub fn lacks_base_since(&self) -> Option<Height> {
+        self.mirror.lacks_base_since
+    }
+
     /// Notes that a file of the volume cannot be read.
     pub fn on_fault(&mut self) {
         self.mirror.on_fault();
@@ -249,8 +265,9 @@ impl Spill {
         if has_sealed {
             self.checkpoints.poll(now, executor, situation, out);
         }
-        // A merge needs space for its inputs twice, so it waits while the disk is tight.
-        let level_count = if situation.is_disk_tight { 1 } else { COMPACTION_LEVELS };
+        // A merge needs space for its inputs twice, so it waits while the disk is tight. A warm-up makes it unnecessary.
+        let skips_merges = situation.is_disk_tight || self.mirror.is_warming_up();
+        let level_count = if skips_merges { 1 } else { COMPACTION_LEVELS };
         self.start_compactions(executor, level_count, out);
         has_new_tables || has_changed_form || has_sealed
     }
@@ -270,6 +287,7 @@ impl Spill {
             volume: &self.volume,
             is_disk_tight: situation.is_disk_tight,
             is_halted: situation.is_halted,
+            is_rebuilding: situation.is_rebuilding,
             is_refused: self.is_refused,
         };
         let change = self.mirror.poll(now, executor, conditions, out);
@@ -287,8 +305,8 @@ impl Spill {
         out: &mut OutputBuffer,
     ) -> bool {
         let is_full = executor.recent_bytes() > self.options.seal_bytes(executor);
-        // A restart replays the journal on the disk, which is slower than the execution in memory has been.
-        let has_long_journal = executor.is_mirrored() && executor.journal_bytes() > self.options.recent_bytes / 2;
+        let has_long_journal =
+            executor.is_mirrored() && executor.journal_bytes() > self.options.recent_bytes / REPLAY_SLOWDOWN;
         let wants_seal = is_full || has_long_journal || self.checkpoints.is_due(executor, situation);
         // The writes of the previous seal must have become a run first.
         let seals = wants_seal && self.levels[0] == Level::Idle && executor.compaction(0).is_none();

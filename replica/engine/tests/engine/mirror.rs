@@ -179,8 +179,8 @@ fn disk_that_refuses_the_runs_costs_only_the_mirror() {
     assert!(!group.status(follower).spill.has_complete_layers && !has_checkpoint(&group, follower));
 
     group.set_disk(follower, Condition::Healthy);
-    group.run_for_ms(61_000);
-    take_snapshot(&mut group);
+    // The next mirror asks for the snapshot that it needs as its base.
+    group.run_for_ms(70_000);
     assert!(is_mirrored(&group, follower) && has_checkpoint(&group, follower));
 }
 

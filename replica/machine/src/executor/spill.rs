@@ -14,8 +14,8 @@ use crate::store::{Volume, VolumeSizes};
 /// The most memory for recent writes. More would hardly reduce the merges.
 const RECENT_BYTES_MAX: u64 = 64 << 20;
 /// The size from which a state restarts from a checkpoint. A smaller one loads its snapshot and replays its log within
-/// about two seconds, and is spared the writing of runs.
-const MIRROR_BYTES: u64 = 256 << 20;
+/// about three seconds. A checkpoint would hardly be faster, and its runs cost a busy replica a part of its rate.
+const MIRROR_BYTES: u64 = 512 << 20;
 
 /// The memory of a state. It may differ between the replicas of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -44,8 +44,8 @@ pub enum Compacted {
 }
 
 impl Compaction {
-    pub(super) fn due(layers: &Layers, level: usize) -> Option<Box<Self>> {
-        let (target, inputs) = layers.due(level)?;
+    pub(super) fn due(layers: &Layers, level: usize, is_mirror: bool) -> Option<Box<Self>> {
+        let (target, inputs) = layers.due(level, is_mirror)?;
         Some(Box::new(Compaction {
             target,
             inputs: inputs.cloned().collect(),

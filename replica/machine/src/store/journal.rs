@@ -22,6 +22,7 @@ pub(super) struct Journal {
     blocks: imbl::Vector<Bytes>,
     /// The approximate memory that the writes take once they are sorted.
     bytes: u64,
+    has_deletes: bool,
 }
 
 /// One write of a block.
@@ -34,13 +35,20 @@ pub(super) struct Write<'a> {
 
 impl Journal {
     pub fn push(&mut self, write_set: &[u8]) {
-        let count = writes_of(write_set).count() as u64;
-        self.bytes += write_set.len() as u64 + count * ENTRY_OVERHEAD;
+        self.bytes += write_set.len() as u64;
+        for write in writes_of(write_set) {
+            self.bytes += ENTRY_OVERHEAD;
+            self.has_deletes |= write.record.is_none();
+        }
         self.blocks.push_back(Bytes::copy_from_slice(write_set));
     }
 
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub fn has_deletes(&self) -> bool {
+        self.has_deletes
     }
 
     pub fn is_empty(&self) -> bool {
@@ -54,7 +62,8 @@ impl Journal {
 
     /// Returns the layer with the last write of each key. `entries` is the whole store after the last block.
     ///
-    /// That store shows which entries surround a deleted key, so each delete becomes a gap, and none a tombstone.
+    /// That store shows which entries surround a deleted key, so each delete becomes a gap, and none a tombstone. A
+    /// journal without deletes does not use it.
     pub fn to_layer(&self, entries: &Tree) -> Content {
         let mut records = Tree::default();
         let mut gaps = Tree::default();

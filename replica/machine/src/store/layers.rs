@@ -23,6 +23,8 @@ use super::volume::{FileId, Volume};
 const BASE: u64 = 0;
 /// The runs that merge into one. Each eightfold growth of the runs writes a record once more.
 const RUNS_PER_MERGE: usize = 8;
+/// The same for a mirror. Its runs are read only for some seconds after a restart.
+const MIRRORED_RUNS_PER_MERGE: usize = 48;
 /// The number of levels that a compaction can have. Level 0 writes a sealed tree, and each further one merges the runs
 /// that the one before has written.
 pub const COMPACTION_LEVELS: usize = 6;
@@ -291,8 +293,12 @@ impl Layers {
     }
 
     /// Returns the layers that are due for a compaction of this level, newest first.
-    pub fn due(&self, level: usize) -> Option<(Target, impl Iterator<Item = &LayerContent>)> {
-        let count = if level == 0 { 1 } else { RUNS_PER_MERGE };
+    pub fn due(&self, level: usize, is_mirror: bool) -> Option<(Target, impl Iterator<Item = &LayerContent>)> {
+        let count = match level {
+            0 => 1,
+            1 if is_mirror => MIRRORED_RUNS_PER_MERGE,
+            _ => RUNS_PER_MERGE,
+        };
         let due = self.layers.windows(count).rfind(|layers| layers.iter().all(|layer| layer.level == Some(level)))?;
         let generations = due[count - 1].generation..=due[0].generation;
         Some((

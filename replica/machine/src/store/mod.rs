@@ -354,7 +354,7 @@ impl Store {
     }
 
     pub(crate) fn compaction(&self, level: usize) -> Option<Box<Compaction>> {
-        Compaction::due(self.entries.layers()?, level)
+        Compaction::due(self.entries.layers()?, level, self.is_mirrored())
     }
 
     pub(crate) fn awaits(&self, compaction: &Compaction) -> bool {

@@ -115,6 +115,8 @@ pub(super) fn catch_up(
     baseline: Duration,
 ) -> Result<CatchUp, BenchError> {
     let runtime = &rig.runtime;
+    // A replica skips a snapshot point while it writes an earlier snapshot.
+    rig.await_idle(&mut service.system)?;
     // After two snapshots the log is compacted and short, so the new replica fetches the state and replays little.
     for _ in 0..2 {
         service.system.snapshot(runtime, &mut |system| system.check(rig.interrupted))?;

@@ -122,7 +122,8 @@ impl Entries {
         if journal.is_empty() {
             return;
         }
-        let entries = self.recent.clone();
+        // While a copy of the tree exists, each write must copy the nodes that it changes.
+        let entries = if journal.has_deletes() { self.recent.clone() } else { Tree::default() };
         let content = LayerContent::deferred(move || journal.to_layer(&entries));
         Arc::make_mut(self.mirror.as_mut().expect("the store is mirrored")).seal(content);
     }

@@ -392,12 +392,8 @@ impl Entries {
         Some(BaseParts::new(bottom, above))
     }
 
-    /// A store that is smaller than the cache seldom waits for the device, so it saves the second lookup.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         let Some(spilled) = &self.spilled else { return self.recent.prefetch(keys) };
-        if spilled.record_bytes <= spilled.layers.volume.sizes.cache as u64 {
-            return;
-        }
         // The first key is needed at once.
         keys.skip(1).filter(|key| self.recent.find(key).1.is_none()).for_each(|key| spilled.layers.prefetch(key));
     }
