@@ -330,6 +330,8 @@ impl<D: Disk> Engine<D> {
             JobDone::PacksRemoved(packs, result) => {
                 if self.record_failure(result) {
                     self.spill.on_removal_failed(now, packs);
+                } else {
+                    self.spill.on_removed(now);
                 }
             }
 

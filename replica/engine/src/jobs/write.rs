@@ -76,8 +76,8 @@ impl SnapshotWrite {
         }
     }
 
-    /// Makes the write check the chunks that it reuses, unless it skips them. The state in memory may be their last good
-    /// copy. A state that has spilled has no other copy with which to replace them.
+    /// Makes the write check the chunks that it reuses, unless it skips them. The state in memory may be their last
+    /// good copy. A state that has spilled has no other copy with which to replace them.
     pub(crate) fn verify_reused_chunks(&mut self) {
         self.verifies = !self.chunks.has_spilled();
     }

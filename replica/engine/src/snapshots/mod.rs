@@ -198,7 +198,7 @@ pub(crate) struct Snapshots {
     listed_at_start: Option<BTreeSet<String>>,
     /// Whether startup is still verifying the chunks that it has not read.
     is_verifying: bool,
-    /// The chunks that wait for the next job of that.
+    /// The chunks that wait for the next job of that verification.
     unverified: Option<Vec<Chunk>>,
     last_error: Option<String>,
     /// Damage that has not been reported to the host yet.

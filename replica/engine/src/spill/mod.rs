@@ -1,9 +1,9 @@
 //! Bounds the memory of the state by moving it to the disk (`lockstep_machine`'s module `store` has the layout).
 //!
 //! This component does nothing for a small state. A larger one has layers, because it has outgrown the memory or has a
-//! [`mirror`]. The component then seals the recent writes whenever they reach their limit, and runs the compactions that
-//! follow as jobs. Each level has at most one, and their steps take turns, so a merge of gigabytes does not hold up the
-//! writes that are waiting in memory. Each seal also leads to a [`checkpoint`].
+//! [`mirror`]. The component then seals the recent writes whenever they reach their limit, and runs the compactions
+//! that follow as jobs. Each level has at most one, and their steps take turns, so a merge of gigabytes does not hold
+//! up the writes that are waiting in memory. Each seal also leads to a [`checkpoint`].
 
 pub(crate) mod checkpoint;
 mod mirror;
@@ -25,9 +25,11 @@ use crate::output::{NEVER, OutputBuffer};
 
 /// Microseconds before a failed compaction or removal is tried again.
 const RETRY: u64 = 1_000_000;
+/// The most packs that one job removes. A snapshot releases thousands, and blocks may wait for a run behind that job.
+const PACKS_PER_REMOVAL: usize = 32;
 
-/// A restart replays the last blocks of a mirrored state on the disk, and with cold caches. The state is therefore sealed
-/// this many times as often as one that has spilled.
+/// A restart replays the last blocks of a mirrored state on the disk, and with cold caches. The state is therefore
+/// sealed this many times as often as one that has spilled.
 const REPLAY_SLOWDOWN: u64 = 4;
 
 /// While the disk refuses the recent writes, the service takes no further ones from this multiple of their limit on.
@@ -73,7 +75,7 @@ pub(crate) struct Spill {
     is_refused: bool,
     /// The new tables that wait for the executor to return from a task, each with the level that has written it.
     finished: Vec<(Option<usize>, Replacement)>,
-    /// The packs to remove, and the earliest time for that.
+    /// The packs to remove, and the earliest time for that. There is none while a job removes some.
     unused_packs: Vec<u64>,
     remove_at: Moment,
     mirror: Mirror,
@@ -226,6 +228,10 @@ impl Spill {
         }
     }
 
+    pub fn on_removed(&mut self, now: Moment) {
+        self.remove_at = now;
+    }
+
     pub fn on_removal_failed(&mut self, now: Moment, packs: Vec<u64>) {
         self.unused_packs.extend(packs);
         self.remove_at = now.plus(RETRY);
@@ -240,7 +246,9 @@ impl Spill {
         out: &mut OutputBuffer,
     ) -> bool {
         if !self.unused_packs.is_empty() && now >= self.remove_at {
-            out.start_job(Job::RemovePacks(std::mem::take(&mut self.unused_packs)));
+            let kept = self.unused_packs.len().saturating_sub(PACKS_PER_REMOVAL);
+            out.start_job(Job::RemovePacks(self.unused_packs.split_off(kept)));
+            self.remove_at = NEVER;
         }
         if executor.instance_memory_bytes() != self.instance_bytes {
             self.instance_bytes = executor.instance_memory_bytes();
@@ -265,7 +273,8 @@ impl Spill {
         if has_sealed {
             self.checkpoints.poll(now, executor, situation, out);
         }
-        // A merge needs space for its inputs twice, so it waits while the disk is tight. A warm-up makes it unnecessary.
+        // A merge needs space for its inputs twice, so it waits while the disk is tight. A warm-up makes it
+        // unnecessary.
         let skips_merges = situation.is_disk_tight || self.mirror.is_warming_up();
         let level_count = if skips_merges { 1 } else { COMPACTION_LEVELS };
         self.start_compactions(executor, level_count, out);

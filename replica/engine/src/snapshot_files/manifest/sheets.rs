@@ -11,7 +11,8 @@
 //!
 //! # A state of 1 TiB
 //!
-//! Chunks have about 512 KiB, so it has 2.1 million, in 68 sheets. Its replicas have at least 32 GiB of memory.
+//! Chunks have about 512 KiB, so it has 2.1 million, in 68 sheets. Its replicas have at least 32 GiB of memory. These
+//! figures are calculated, not measured.
 //!
 //! | Cost | For each chunk | In total |
 //! |---|---|---|
