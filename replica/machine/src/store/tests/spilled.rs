@@ -171,15 +171,16 @@ fn call_holds_no_value_that_it_deletes_or_gives_back() {
 }
 
 #[test]
-fn large_store_announces_the_pages_that_are_not_in_memory() {
-    for (keys, announced) in [(10, 0), (200, 2)] {
+fn store_announces_the_pages_that_are_not_in_memory() {
+    // The smaller store fits into the cache, but that is empty after a restart.
+    for keys in [10, 200] {
         let mut spilling = Spilling::new(2_000);
         (0..keys).for_each(|number| spilling.store.put(&[number], &[number; 100]));
         spilling.flush();
         spilling.store.put(&[1], &[]);
         assert!(spilling.store.get(&[2]).is_some());
         spilling.store.prefetch([0, 1, 2, 3, 4, 250].chunks(1));
-        assert_eq!(spilling.memory.announced.load(Relaxed), announced);
+        assert_eq!(spilling.memory.announced.load(Relaxed), 2);
         assert!([3, 4].iter().all(|key| spilling.store.get(&[*key]).is_some_and(|value| value[0] == *key)));
     }
 }
