@@ -133,7 +133,8 @@ fn restart_continues_from_the_checkpoint_and_returns_to_memory_under_writes() {
 #[test]
 fn warm_up_ends_although_writes_never_pause() {
     let mut group = mirrored();
-    let (leader, follower) = (group.leader().expect("there is a leader"), group.follower());
+    let leader = group.leader().expect("there is a leader");
+    let follower = group.follower();
     group.down(follower);
     group.up(follower);
     let put = |number| {

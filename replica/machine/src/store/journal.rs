@@ -1,4 +1,4 @@
-//! The writes of whole blocks, which a store collects for its [mirror](super::mirror) or its warm-up.
+//! The writes of whole blocks, which a store collects for its mirror or its warm-up (see `entries::mirror`).
 //!
 //! The executor only copies the write set that it has encoded anyway. Sorting is left to a background job.
 

@@ -4,7 +4,7 @@
 //!               start_mirror                   seal
 //!   resident  --------------->   mirrored   --------->   spilled
 //!             <---------------              <---------
-//!               stop_mirror                   warm-up
+//!               stop_journal                  warm-up
 //! ```
 //!
 //! A *mirrored* store has all entries in its tree, and reads nothing else. It also keeps the layers of a store that has
