@@ -1,6 +1,7 @@
 //! Derives findings about the replicas' disks, connections and files, and about the state quota.
 
 use lockstep_client::{ConnectionLimitSource, Usage, Warning, WarningKind};
+use lockstep_types::FeatureLevel;
 use lockstep_types::quota::{STATE_BYTES_MAX, UNSHEETED_STATE_BYTES_MAX};
 
 use super::context::Context;
@@ -65,10 +66,11 @@ fn disk(row: &Row, context: &Context) -> Option<Finding> {
 const RAISE_LEVEL: &str = "let the service reach feature level 7, below which it holds at most 15 GiB: upgrade all \
                            replicas, and do not pin their level; at that level, their memory and volumes set the limit";
 
-/// Returns whether a replica's capacity is just the most that a snapshot of an earlier feature level holds. The status
-/// does not have the level, and resources rarely yield this very size.
-fn is_bounded_by_level(usage: &Usage) -> bool {
-    usage.capacity_bytes == Some(UNSHEETED_STATE_BYTES_MAX)
+/// Returns whether a replica's capacity is just the most that a snapshot holds at the service's feature level.
+fn is_bounded_by_level(rows: &[Row], usage: &Usage) -> bool {
+    let mut machines = rows.iter().filter_map(|row| row.machine.as_ref());
+    let has_sheets = machines.any(|machine| machine.feature_level >= FeatureLevel::SHEETS);
+    !has_sheets && usage.capacity_bytes == Some(UNSHEETED_STATE_BYTES_MAX)
 }
 
 fn quota(rows: &[Row], context: &Context) -> Option<Finding> {
@@ -84,7 +86,7 @@ fn quota(rows: &[Row], context: &Context) -> Option<Finding> {
         return Some(Finding::new(Severity::Wrong, Reason::QuotaNearlyFull, &context.service, message, &next));
     }
     let raise = match (context.has_operator, usage.quota_automatic) {
-        (_, true) if is_bounded_by_level(&usage) => RAISE_LEVEL,
+        (_, true) if is_bounded_by_level(rows, &usage) => RAISE_LEVEL,
         (true, true) => {
             "raise the memory limit in spec.pod.resources and spec.storage.size, from which the quota is derived"
         }
@@ -106,7 +108,7 @@ fn capacity(rows: &[Row], context: &Context) -> Option<Finding> {
         (false, false) if exceeds_any_service => {
             &format!("lower the quota with `lockstep {}`", context.change("quota set auto"))
         }
-        (_, false) if is_bounded_by_level(&usage) => &format!("lower the quota, or {RAISE_LEVEL}"),
+        (_, false) if is_bounded_by_level(rows, &usage) => &format!("lower the quota, or {RAISE_LEVEL}"),
         (true, true) => "raise the memory limit in spec.pod.resources and spec.storage.size",
         (true, false) => {
             "lower or remove spec.quota, or raise the memory limit in spec.pod.resources and spec.storage.size"
@@ -233,13 +235,20 @@ mod tests {
 
     #[test]
     fn quota_above_what_an_earlier_level_holds_is_not_blamed_on_the_resources() {
-        let diagnosis = diagnose(false, |row| {
-            let usage = row.usage.get_or_insert_default();
-            usage.quota_bytes = Some(100 << 30);
-            usage.capacity_bytes = Some(UNSHEETED_STATE_BYTES_MAX);
-        });
-        let finding = first(&diagnosis, Severity::Wrong, Reason::QuotaAboveCapacity);
-        assert!(finding.next.contains("feature level 7") && !finding.next.contains("more memory"), "{finding:?}");
+        let advice_at = |level| {
+            let diagnosis = diagnose(false, |row| {
+                row.machine.get_or_insert_default().feature_level = level;
+                let usage = row.usage.get_or_insert_default();
+                usage.quota_bytes = Some(100 << 30);
+                usage.capacity_bytes = Some(UNSHEETED_STATE_BYTES_MAX);
+            });
+            first(&diagnosis, Severity::Wrong, Reason::QuotaAboveCapacity).next.clone()
+        };
+        let advice = advice_at(FeatureLevel::LARGE_STATES);
+        assert!(advice.contains("feature level 7") && !advice.contains("more memory"), "{advice}");
+        // A memory limit of 480 MiB yields the same capacity.
+        let advice = advice_at(FeatureLevel::SHEETS);
+        assert!(advice.contains("more memory") && !advice.contains("feature level"), "{advice}");
     }
 
     #[test]
