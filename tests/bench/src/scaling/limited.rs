@@ -92,10 +92,8 @@ pub(super) fn measure(
     let mut limited = Limited { contender, bytes, reads, overwrites, anonymous, recovery: None };
     eprintln!("{limited:?}");
     if contender == Contender::Lockstep {
-        // With fewer writers than the highest rate was measured with, late writes would queue in the generator.
-        let writers = (CONCURRENCY_LEVELS[0].requests() as u64).min(service.shape.keys);
-        let load = Load { rate: (overwrites / 2.0) as u32 + 1, writers };
-        let restart = recovery::restart(rig, service, load, "under a memory limit")?.elapsed;
+        let load = Load::of(overwrites / 2.0, service.shape);
+        let restart = recovery::restart(rig, service, load, Duration::ZERO, "under a memory limit")?.elapsed;
         limited.recovery = Some((restart, recovery::catch_up(rig, service, load, time / 5)?));
     }
     Ok(limited)

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
 
-use self::recovery::STEADY_LOAD;
+use self::recovery::{Load, STEADY_LOAD};
 use self::results::{Point, Results};
 pub(crate) use self::service::{KEY_BYTES, KEY_OVERHEAD, SNAPSHOTS_TAKEN, Service, Shape};
 use self::service::{Overwrites, timed};
@@ -222,54 +222,68 @@ impl Bench<'_> {
         Ok(())
     }
 
-    fn limited(&mut self, contender: Contender, program: &Path, shape: Shape) -> Result<(), BenchError> {
-        match limited::Cgroups::new(self.rig.folder, program, self.options.memory) {
-            Ok(cgroups) => self.attempt(contender, &cgroups.program, shape, |bench, service| {
-                // The caches need time to settle.
-                let limited = limited::measure(bench.rig, contender, service, 4 * bench.time)?;
-                bench.results.limited.push(limited);
-                Ok(())
-            }),
+    /// Like [`Self::attempt`], with each member in a cgroup that has the shape's memory limit.
+    fn attempt_under_limit(
+        &mut self,
+        contender: Contender,
+        program: &Path,
+        shape: Shape,
+        measure: impl FnOnce(&mut Self, &mut Service) -> Result<(), BenchError>,
+    ) -> Result<(), BenchError> {
+        let mebibytes = shape.memory.expect("the shape has a limit") >> 20;
+        match limited::Cgroups::new(self.rig.folder, program, mebibytes) {
+            Ok(cgroups) => self.attempt(contender, &cgroups.program, shape, measure),
             Err(error) => {
-                self.results.skipped.push(format!("{} under a memory limit: no cgroup: {error}", contender.name()));
+                let name = contender.name();
+                self.results.skipped.push(format!("{name} with {mebibytes} MiB of memory: no cgroup: {error}"));
                 Ok(())
             }
         }
+    }
+
+    fn limited(&mut self, contender: Contender, program: &Path, shape: Shape) -> Result<(), BenchError> {
+        self.attempt_under_limit(contender, program, shape, |bench, service| {
+            // The caches need time to settle.
+            let limited = limited::measure(bench.rig, contender, service, 4 * bench.time)?;
+            bench.results.limited.push(limited);
+            Ok(())
+        })
     }
 
     fn large(&mut self, program: &Path) -> Result<(), BenchError> {
         let value_bytes = VALUE_BYTES_MAX as usize;
         let keys = (self.options.large_state << 20).div_ceil((KEY_BYTES + value_bytes) as u64);
         let shape = Shape { keys, value_bytes, replicas: 1, memory: Some(large::MEMORY_MIB << 20) };
-        match limited::Cgroups::new(self.rig.folder, program, large::MEMORY_MIB) {
-            Ok(cgroups) => self.attempt(Contender::Lockstep, &cgroups.program, shape, |bench, service| {
-                bench.results.large = Some(large::measure(bench.rig, service, bench.time)?);
-                Ok(())
-            }),
-            Err(error) => {
-                self.results.skipped.push(format!("one replica with a large state: no cgroup: {error}"));
-                Ok(())
-            }
-        }
+        self.attempt_under_limit(Contender::Lockstep, program, shape, |bench, service| {
+            bench.results.large = Some(large::measure(bench.rig, service, bench.time)?);
+            Ok(())
+        })
+    }
+
+    fn restart(&mut self, service: &mut Service) -> Result<(), BenchError> {
+        let rig = self.rig;
+        let mut restart = |service: &mut Service, load, lead, when| {
+            recovery::restart(rig, service, load, lead, when).map(|restart| self.results.restarts.push(restart))
+        };
+        restart(service, STEADY_LOAD, Duration::ZERO, "after the fill")?;
+        let Overwrites { sample, elapsed, cycles, .. } = service.overwrite_cycles(rig, Duration::ZERO)?;
+        let cycle = elapsed / cycles.unwrap_or(1);
+        restart(service, STEADY_LOAD, Duration::ZERO, "after snapshot cycles at the top rate")?;
+
+        // The top rate has ended the mirrors of a state in memory, and the next ones wait for a snapshot.
+        restart(service, STEADY_LOAD, cycle * 3 / 2, "at 2,000 puts a second")?;
+        let moderate = Load::of(sample.per_second / 4.0, service.shape);
+        restart(service, moderate, cycle, "at a quarter of the top rate")?;
+
+        let burst = Span::Timed { warm_up: Duration::ZERO, measured: cycle / 4 };
+        service.overwrite(rig, CONCURRENCY_LEVELS[0], burst)?;
+        restart(service, STEADY_LOAD, Duration::ZERO, "after a quarter of a cycle at the top rate")
     }
 
     fn recover(&mut self, service: &mut Service) -> Result<(), BenchError> {
         let rig = self.rig;
         if self.options.has(Part::Restart) {
-            self.results.restarts.push(recovery::restart(rig, service, STEADY_LOAD, "after the fill")?);
-            let Overwrites { elapsed, cycles, .. } = service.overwrite_cycles(rig, Duration::ZERO)?;
-            self.results.restarts.push(recovery::restart(
-                rig,
-                service,
-                STEADY_LOAD,
-                "after overwrites and a snapshot",
-            )?);
-            let quarter = Span::Timed { warm_up: Duration::ZERO, measured: elapsed / (4 * cycles.unwrap_or(1)) };
-            for when in ["a quarter of a snapshot cycle later", "half a cycle later", "three quarters of a cycle later"]
-            {
-                service.overwrite(rig, CONCURRENCY_LEVELS[0], quarter)?;
-                self.results.restarts.push(recovery::restart(rig, service, STEADY_LOAD, when)?);
-            }
+            self.restart(service)?;
         }
         if self.options.has(Part::CatchUp) {
             self.results.catch_up = Some(recovery::catch_up(rig, service, STEADY_LOAD, self.time)?);

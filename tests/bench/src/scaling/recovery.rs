@@ -7,11 +7,11 @@ use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use super::service::Service;
+use super::service::{Service, Shape};
 use crate::BenchError;
 use crate::rig::Rig;
 use crate::rounds::io;
-use crate::samples::Target;
+use crate::samples::{CONCURRENCY_LEVELS, Target};
 use crate::systems::System;
 use crate::workload::Random;
 use crate::writers::{self, Period, Writers};
@@ -35,6 +35,14 @@ const PROBE_PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct Load {
     pub(super) rate: u32,
     pub(super) writers: u64,
+}
+
+impl Load {
+    /// Returns a load with as many writers as the highest rate was measured with. With fewer, late writes would queue
+    /// in the generator.
+    pub(super) fn of(rate: f64, shape: Shape) -> Self {
+        Load { rate: rate as u32 + 1, writers: (CONCURRENCY_LEVELS[0].requests() as u64).min(shape.keys) }
+    }
 }
 
 /// The cost of one restart.
@@ -71,15 +79,19 @@ impl CatchUp {
     }
 }
 
-/// Kills a follower that has just been busy, and measures it from its start until it is ready. A load runs meanwhile.
+/// Kills a follower, and measures it from its start until it is ready. A load runs meanwhile, and for `lead` before.
 pub(super) fn restart(
     rig: &Rig<'_>,
     service: &mut Service,
     load: Load,
+    lead: Duration,
     when: &'static str,
 ) -> Result<Restart, BenchError> {
     let follower = follower(rig, &mut service.system)?;
     let mut writers = start_writers(service, load)?;
+    let began = Instant::now();
+    let mut tick = |system: &mut System| system.check(rig.interrupted);
+    service.system.until("the load", &mut tick, |_| Ok((began.elapsed() >= lead).then_some(())))?;
     let elapsed = kill_and_restart(rig, &mut service.system, follower)?;
     let restart = Restart { when, elapsed, cpu: service.system.process(follower).cpu()? };
     writers.stop()?;

@@ -103,15 +103,27 @@ impl System {
 
     /// Takes a snapshot, and waits until all replicas have written it and know that they agree on it.
     pub(crate) fn snapshot(&mut self, runtime: &Runtime, tick: Tick<'_>) -> Result<(), BenchError> {
+        let counters = self.until("the snapshot counters", tick, |system| {
+            let of_replica = |client| Ok((client, system.status(client, runtime)?.snapshots));
+            system.clients().map(of_replica).collect::<Result<Vec<_>, _>>().map(Some)
+        })?;
         let first = self.members[0].client;
         let height = self.until("a snapshot point", tick, |system| {
             runtime.block_on(async { system.admin(first)?.take_snapshot().await.map(Some) })
         })?;
-        self.clients().collect::<Vec<_>>().into_iter().try_for_each(|client| {
-            self.until("a snapshot", tick, |system| {
-                Ok((system.status(client, runtime)?.snapshots.agreed >= Some(height)).then_some(()))
-            })
-        })
+        for (client, before) in counters {
+            let is_agreed = self.until("a snapshot", tick, |system| {
+                let now = system.status(client, runtime)?.snapshots;
+                let is_agreed = now.agreed >= Some(height);
+                // The replica was writing an earlier snapshot, and has finished that.
+                let has_missed_point = now.left_out > before.left_out && now.taken > before.taken;
+                Ok((is_agreed || has_missed_point).then_some(is_agreed))
+            })?;
+            if !is_agreed {
+                return self.snapshot(runtime, tick);
+            }
+        }
+        Ok(())
     }
 
     /// Kills a follower, starts an empty replica in its place, and adds that as a standby.
