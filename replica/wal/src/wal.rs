@@ -349,6 +349,11 @@ impl Prepared {
         self.switch.as_ref().map(|_| self.marker.segment)
     }
 
+    /// Returns the digest of the batch, which covers all records of this log up to there.
+    pub fn digest(&self) -> &[u8; 32] {
+        &self.marker.digest
+    }
+
     /// Returns the size of the batch in the log, a multiple of 4 KiB.
     pub fn bytes(&self) -> u64 {
         format::padded(u64::from(self.marker.len))

@@ -166,8 +166,8 @@ impl<D: Disk> Engine<D> {
         self.observe_progress(now);
         self.scrubber.poll(now, &self.log, &self.snapshots, &mut self.out);
         self.examine_damaged_segments();
-        let wants_indexes = self.execution.summary().has_complete_layers && !self.snapshots.is_disk_tight();
-        self.indexer.poll(wants_indexes, &self.log, &mut self.out);
+        let wants_indexes = self.execution.summary().has_complete_layers && !self.space.is_disk_full();
+        self.indexer.poll(wants_indexes, &mut self.log, &mut self.out);
         if let (Model::Crash(crash), mut cx) = self.split() {
             crash.poll_rollback(now, &mut cx);
         }

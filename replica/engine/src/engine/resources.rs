@@ -60,7 +60,7 @@ impl<D: Disk> Engine<D> {
             snapshot_bytes: self.execution.summary().stats.snapshot_bytes,
             run_bytes: self.execution.summary().run_bytes,
             last_attempt: self.snapshots.last_attempt(),
-            is_writing_snapshot: self.snapshots.is_writing(),
+            phase: self.snapshots.phase(),
             is_exhausted: self.spill.is_exhausted(self.execution.summary()),
         }
     }

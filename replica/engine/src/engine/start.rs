@@ -134,9 +134,7 @@ impl<D: Disk> Engine<D> {
         let listed = with_context("list", "the data directory", disk.list())?;
         let files = BTreeSet::from_iter(listed.iter().cloned());
         let (volume, packs) = packs::open(&disk, &files, options.spill.sizes, reserve);
-        // A snapshot that is large enough for a mirror stays in its chunks at first, and then warms up.
-        let loaded_bytes_max = options.spill.resident_bytes.min(options.spill.mirror_bytes);
-        let spill = Some((Arc::clone(&volume), loaded_bytes_max));
+        let spill = Some((Arc::clone(&volume), options.spill));
         let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks, spill };
         let mut snapshots =
             Snapshots::open(&*disk, &listed, spec, options.snapshots, reserve, fence, identity.has_log)?;

@@ -143,8 +143,10 @@ impl<D: Disk> Engine<D> {
         let situation = Situation {
             consensus: &self.model,
             is_disk_tight: self.snapshots.is_disk_tight(),
+            is_disk_full: self.space.is_disk_full(),
             is_halted: self.divergence.is_halted(),
             is_rebuilding: self.execution.is_rebuilding(),
+            is_replaying: self.execution.blocks_to_rebuild().is_some_and(|blocks| blocks > 0),
             busy_time: self.execution.busy_time(),
         };
         self.execution.rearrange(|executor| self.spill.poll(now, executor, &situation, &mut self.out));

@@ -1,4 +1,4 @@
-//! Writes a snapshot. Each job encodes one chunk, and the new chunks go to the disk in groups that share their syncs.
+//! Writes a snapshot. A job usually encodes one chunk, and new chunks go to the disk in groups that share their syncs.
 //!
 //! A state that has layers skips the chunks that two snapshots already share, many in each job. It is up to the
 //! scrubber to find their damage. A chunk of only one snapshot is read once more: the new snapshot retires the older
@@ -23,6 +23,12 @@ const GROUP_CHUNKS: usize = 4;
 const GROUP_BYTES: usize = 1 << 20;
 /// The most unchanged chunks that one job skips. It may have to copy their indexes.
 const SKIPPED_CHUNKS_MAX: usize = 256;
+/// The chunks of one job while the snapshot of a state with layers is behind.
+///
+/// Jobs take turns, and each one that flushes recent writes handles as much as four chunks. The snapshot must be three
+/// times as fast as those writes to end within half of its interval, and the writes wait for their flushes. With one
+/// chunk in each turn, the log and the runs would grow to several times the state before it ended.
+const HURRIED_CHUNKS: usize = 12;
 
 /// A snapshot that is being written.
 #[derive(Debug)]
@@ -43,10 +49,14 @@ pub struct SnapshotWrite {
     found_damaged: Vec<SnapshotError>,
     /// The chunks that have been written or are in `group`.
     written: BTreeSet<Digest>,
+    /// The size of those that have been written.
+    new_bytes: u64,
     /// The chunks that wait to be written.
     group: Vec<(Digest, Bytes)>,
     /// The bytes that must stay free on the disk.
     reserve: u64,
+    /// The chunks that the next step encodes.
+    step_chunks: usize,
     /// The size of the chunks that the last step has processed.
     step_bytes: u64,
 }
@@ -70,8 +80,10 @@ impl SnapshotWrite {
             verifies: false,
             found_damaged: Vec::new(),
             written: BTreeSet::new(),
+            new_bytes: 0,
             group: Vec::new(),
             reserve,
+            step_chunks: 1,
             step_bytes: 0,
         }
     }
@@ -80,6 +92,11 @@ impl SnapshotWrite {
     /// good copy. A state that has spilled has no other copy with which to replace them.
     pub(crate) fn verify_reused_chunks(&mut self) {
         self.verifies = !self.chunks.has_spilled();
+    }
+
+    /// Sets whether the next step must make up for lost time. Only the runs of a state with layers compete with it.
+    pub(crate) fn set_hurried(&mut self, is_hurried: bool) {
+        self.step_chunks = if is_hurried && self.rebase.is_some() { HURRIED_CHUNKS } else { 1 };
     }
 
     /// Takes the errors of the chunks that could not be reused after all. The write replaces them.
@@ -97,19 +114,31 @@ impl SnapshotWrite {
         self.step_bytes
     }
 
+    /// Returns the size of the chunks that it has added to the disk.
+    pub(crate) fn new_bytes(&self) -> u64 {
+        self.new_bytes
+    }
+
     /// Processes the next chunks. If none is left, writes the last group and then the manifest.
     pub(super) fn step(mut self: Box<Self>, disk: &impl Disk) -> JobDone {
         self.step_bytes = 0;
-        let result = match self.advance(disk) {
-            Ok(true) => Ok(JobDone::ChunkWritten(self)),
-            Ok(false) => self.finish(disk),
-            Err(error) => Err(error),
-        };
-        result.unwrap_or_else(JobDone::NotTaken)
+        for _ in 0..self.step_chunks {
+            match self.advance(disk) {
+                Ok(true) => {}
+                Ok(false) => return self.finish(disk).unwrap_or_else(JobDone::NotTaken),
+                Err(error) => return JobDone::NotTaken(error),
+            }
+            // The engine must learn of the damage before the snapshot is complete.
+            if !self.found_damaged.is_empty() {
+                break;
+            }
+        }
+        JobDone::ChunkWritten(self)
     }
 
     /// Skips unchanged chunks, or else encodes one. Returns false if none was left.
     fn advance(&mut self, disk: &impl Disk) -> Result<bool, SnapshotError> {
+        let listed_before = self.manifest.chunks.len();
         for _ in 0..SKIPPED_CHUNKS_MAX {
             let Some(kept) = try_reading(|| self.skip_unchanged())? else { break };
             let digest = kept.digest();
@@ -119,7 +148,7 @@ impl SnapshotWrite {
                 break;
             }
         }
-        if self.step_bytes > 0 {
+        if self.manifest.chunks.len() > listed_before {
             return Ok(true);
         }
         let Some(bytes) = try_reading(|| self.chunks.next())? else { return Ok(false) };
@@ -182,6 +211,7 @@ impl SnapshotWrite {
         let group_bytes: usize = self.group.iter().map(|(_, bytes)| bytes.len()).sum();
         if self.group.len() == GROUP_CHUNKS || group_bytes >= GROUP_BYTES {
             write_chunks(disk, &std::mem::take(&mut self.group), self.reserve)?;
+            self.new_bytes += group_bytes as u64;
         }
         Ok(())
     }

@@ -8,17 +8,19 @@
 //! Such a start does not find damage to the segment. That is as safe as damage which appears while the replica runs:
 //! the blocks are committed and executed, every read of one is verified, and the scrubber has the segment replaced.
 //!
+//! The log drafts an index while it fills the segment. A segment that has no draft, as after a restart, is read again.
+//!
 //! Nothing depends on an index. It names the digest of its segment, so one that has outlived a truncation is ignored.
 //!
 //! The file is [sealed](crate::sealed). It has a version, the digest, the highest height, and then each record's kind,
 //! offset, size and shortened payload.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{BlockHeader, DecodeError, Height};
-use lockstep_wal::{BatchSeq, Disk, Location, RecoveredRecord, SegmentCheck, WalId};
+use lockstep_wal::{BatchSeq, Disk, Location, Prepared, Record, RecoveredRecord, SegmentCheck, WalId};
 
 use super::Log;
 use super::records::{
@@ -89,49 +91,30 @@ fn decode(
     Ok(Some(records))
 }
 
-/// The index of a segment while it is being built.
+/// The index of the first records of a segment.
 #[derive(Debug)]
-pub struct Indexing {
-    id: WalId,
+struct Draft {
     segment: u64,
-    check: Option<SegmentCheck>,
-    records: Writer,
+    /// The digest of the batch with the last of them.
+    digest: [u8; 32],
     highest: Height,
+    records: Writer,
+    /// Whether a record could not be decoded. The segment then gets no index.
+    is_spoiled: bool,
 }
 
-impl Indexing {
-    /// Reads the next part of the segment, and writes the index after the last. Returns the remaining work.
-    ///
-    /// A failure only leaves the segment without an index. The scrubber reports a damaged one.
-    pub(crate) fn step(mut self: Box<Self>, disk: &impl Disk) -> Option<Box<Self>> {
-        let id = self.id;
-        let mut check = match self.check.take() {
-            Some(check) => check,
-            None => SegmentCheck::begin(disk, &id, self.segment).ok()?,
-        };
-        let mut is_valid = true;
-        let mut add_record = |record| is_valid &= self.add(record).is_ok();
-        let is_complete = check.advance(disk, &id, BYTES_PER_JOB, &mut add_record).ok()?;
-        if !is_valid {
-            return None;
-        }
-        if !is_complete {
-            self.check = Some(check);
-            return Some(self);
-        }
-
-        let mut out = Writer::default();
-        out.u16(VERSION).raw(check.digest()).height(self.highest).raw(&self.records.finish());
-        let contents = sealed::seal(out.finish());
-        // An index is optional, so it must not take the space that the disk holds back.
-        if disk.free().is_ok_and(|free| free >= 2 * contents.len() as u64) {
-            let _ = disk.replace(&file_name(self.segment), &contents);
-        }
-        None
+impl Draft {
+    fn new(segment: u64) -> Self {
+        Draft { segment, digest: [0; 32], highest: Height::ZERO, records: Writer::default(), is_spoiled: false }
     }
 
-    /// Appends the shortened form of a record. A journal entry only raises the highest height.
-    fn add(&mut self, RecoveredRecord { kind, location, payload, .. }: RecoveredRecord) -> Result<(), DecodeError> {
+    /// Appends a record. The payload may lack the body of a block, or the certificate of a commit.
+    fn add(&mut self, kind: u8, location: Location, payload: Bytes) {
+        self.is_spoiled |= self.add_shortened(kind, location, payload).is_err();
+    }
+
+    /// A journal entry only raises the highest height.
+    fn add_shortened(&mut self, kind: u8, location: Location, payload: Bytes) -> Result<(), DecodeError> {
         let mut reader = Reader::new(payload.clone());
         let (kind, payload) = match kind {
             BLOCK | CANDIDATE => {
@@ -150,6 +133,108 @@ impl Indexing {
         // A segment has at most 1 GiB.
         self.records.u8(kind).u32(location.offset() as u32).u32(location.bytes()).bytes(&payload);
         Ok(())
+    }
+
+    /// Writes the index of the whole segment. A failure only leaves the segment without one.
+    fn write(self, disk: &impl Disk) {
+        if self.is_spoiled {
+            return;
+        }
+        let mut out = Writer::default();
+        out.u16(VERSION).raw(&self.digest).height(self.highest).raw(&self.records.finish());
+        let contents = sealed::seal(out.finish());
+        // An index is optional, so it must not take the space that the disk holds back.
+        if disk.free().is_ok_and(|free| free >= 2 * contents.len() as u64) {
+            let _ = disk.replace(&file_name(self.segment), &contents);
+        }
+    }
+}
+
+/// The drafts of the newest segments, oldest first. Each begins with the first batch of its segment.
+#[derive(Debug, Default)]
+pub(super) struct Drafts {
+    is_wanted: bool,
+    drafts: VecDeque<Draft>,
+}
+
+impl Drafts {
+    /// Returns the kind and the first part of each record, which is all that an index needs. The result is empty unless
+    /// indexes are wanted.
+    #[inline]
+    pub fn starts_of(&self, records: &[Record]) -> Vec<(u8, Bytes)> {
+        if !self.is_wanted {
+            return Vec::new();
+        }
+        records.iter().map(|record| (record.kind, record.payload[0].clone())).collect()
+    }
+
+    /// Adds the records of a batch, given their [starts](Self::starts_of).
+    #[inline]
+    pub fn add(&mut self, batch: &Prepared, starts: Vec<(u8, Bytes)>, locations: &[Location]) {
+        if !self.is_wanted {
+            return;
+        }
+        if let Some(segment) = batch.started_segment() {
+            self.drafts.push_back(Draft::new(segment));
+        }
+        let Some(draft) = self.drafts.back_mut() else { return };
+        draft.digest = *batch.digest();
+        for ((kind, start), location) in starts.into_iter().zip(locations) {
+            draft.add(kind, *location, start);
+        }
+    }
+
+    #[inline]
+    fn set_wanted(&mut self, is_wanted: bool) {
+        // A draft that missed a batch would still end with the right digest.
+        if self.is_wanted != is_wanted {
+            *self = Drafts { is_wanted, drafts: VecDeque::new() };
+        }
+    }
+
+    /// Takes the draft of a full segment, and drops those of the earlier ones.
+    fn take(&mut self, segment: u64) -> Option<Draft> {
+        self.drafts.retain(|draft| draft.segment >= segment);
+        self.drafts.pop_front_if(|draft| draft.segment == segment)
+    }
+}
+
+/// The index of a segment on its way to the disk.
+#[derive(Debug)]
+pub struct Indexing {
+    draft: Draft,
+    source: Source,
+}
+
+/// Where the records are that a draft lacks.
+#[derive(Debug)]
+enum Source {
+    /// It has all of them.
+    None,
+    /// In the segment of this log. The check exists from the first step on.
+    Segment(WalId, Option<SegmentCheck>),
+}
+
+impl Indexing {
+    /// Reads the next part of the segment, and writes the index once it is complete. Returns the remaining work.
+    ///
+    /// A failure only leaves the segment without an index. The scrubber reports a damaged one.
+    pub(crate) fn step(mut self: Box<Self>, disk: &impl Disk) -> Option<Box<Self>> {
+        let Indexing { draft, source } = &mut *self;
+        if let Source::Segment(id, check) = source {
+            let check = match check {
+                Some(check) => check,
+                None => check.insert(SegmentCheck::begin(disk, id, draft.segment).ok()?),
+            };
+            let mut add_record = |record: RecoveredRecord| draft.add(record.kind, record.location, record.payload);
+            let is_complete = check.advance(disk, id, BYTES_PER_JOB, &mut add_record).ok()?;
+            if !is_complete {
+                return Some(self);
+            }
+            draft.digest = *check.digest();
+        }
+        self.draft.write(disk);
+        None
     }
 }
 
@@ -179,13 +264,14 @@ impl Indexer {
 
     /// `is_wanted` says that the state has checkpoints, and that the disk has space to spare.
     #[inline]
-    pub fn poll(&mut self, is_wanted: bool, log: &Log<impl Disk>, out: &mut OutputBuffer) {
+    pub fn poll(&mut self, is_wanted: bool, log: &mut Log<impl Disk>, out: &mut OutputBuffer) {
+        log.drafts.set_wanted(is_wanted);
         if !self.is_running && (is_wanted || !self.files.is_empty()) {
             self.start_jobs(is_wanted, log, out);
         }
     }
 
-    fn start_jobs(&mut self, is_wanted: bool, log: &Log<impl Disk>, out: &mut OutputBuffer) {
+    fn start_jobs(&mut self, is_wanted: bool, log: &mut Log<impl Disk>, out: &mut OutputBuffer) {
         let full = log.full_segments();
         let has_outdated_files = self.files.first().is_some_and(|first| *first < full.start);
         if has_outdated_files {
@@ -201,8 +287,10 @@ impl Indexer {
         }
         if is_wanted && self.next < full.end {
             let segment = self.next;
-            let indexing =
-                Indexing { id: log.id(), segment, check: None, records: Writer::default(), highest: Height::ZERO };
+            let indexing = match log.drafts.take(segment) {
+                Some(draft) => Indexing { draft, source: Source::None },
+                None => Indexing { draft: Draft::new(segment), source: Source::Segment(log.id(), None) },
+            };
             out.start_job(Job::Index(Box::new(indexing)));
             self.files.insert(segment);
             self.next = segment + 1;

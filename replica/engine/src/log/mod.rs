@@ -81,6 +81,7 @@ pub use damaged::{DamagedLog, Linked};
 use detached::Detached;
 pub(crate) use detached::RepairStep;
 pub use error::{LogError, ReadError};
+use index::Drafts;
 use metadata::BatchMetadata;
 use records::{Queued, commands, record_round};
 pub(crate) use records::{encode_reference, read_reference};
@@ -114,6 +115,7 @@ pub struct Log<D: Disk> {
     /// The segments whose indexes were read in their place when the log was opened, and the damage to other indexes.
     unread: BTreeSet<u64>,
     damaged_indexes: Vec<Damage>,
+    drafts: Drafts,
     /// The segments in which the start has found damage, until the scrubber takes them.
     damaged_segments: BTreeMap<u64, String>,
     /// The location of the block at height `base + 1 + i`, at index `i`. `None` while the block is queued. After a
@@ -305,10 +307,12 @@ impl<D: Disk> Log<D> {
             records.push(record.encode());
         }
 
+        let starts = self.drafts.starts_of(&records);
         let (prepared, locations) = self
             .wal
             .prepare(records, self.metadata.encode(rollback_state))
             .expect("startup checked that the largest block fits, and the batch size is limited above");
+        self.drafts.add(&prepared, starts, &locations);
         for ((block, decided), location) in contents.into_iter().zip(locations) {
             self.locate_certified(block, decided, location);
             let Some(block) = block else { continue };

@@ -11,6 +11,7 @@ use super::base::CandidateChain;
 use super::certified::Certified;
 use super::copies::Copies;
 use super::detached::Detached;
+use super::index::Drafts;
 use super::metadata::BatchMetadata;
 use super::recovery::{RecoveryError, RecoveryTarget};
 use super::replay::{Found, Replay};
@@ -211,6 +212,7 @@ impl<D: Disk> OpenWal<D> {
             repaired: self.repaired,
             unread: BTreeSet::new(),
             damaged_indexes: Vec::new(),
+            drafts: Drafts::default(),
             damaged_segments: BTreeMap::new(),
             locations,
             bodies: BTreeMap::new(),

@@ -29,7 +29,7 @@ impl Loading {
     pub(crate) fn new(manifest: Arc<Manifest>, spec: &MachineSpec) -> Self {
         let restoring = Restoring::with_machine(&spec.genesis, Arc::clone(&spec.machine), spec.chunk_sizes);
         let restoring = match &spec.spill {
-            Some((volume, resident_bytes)) => restoring.spilling(volume, *resident_bytes, manifest.bytes()),
+            Some((volume, options)) => restoring.spilling(volume, options, manifest.bytes()),
             None => restoring,
         };
         Loading { manifest, restoring, loaded: 0, held: BTreeMap::new() }
@@ -77,7 +77,8 @@ impl Loading {
             None => read(chunk.digest),
         };
         read_ahead(disk, next_chunks, read, |bytes| {
-            self.restoring.chunk(bytes?).map_err(|error| restore_error(&self.manifest, error))?;
+            let digest = self.manifest.chunks[self.loaded].digest;
+            self.restoring.verified_chunk(digest, &bytes?).map_err(|error| restore_error(&self.manifest, error))?;
             self.loaded += 1;
             Ok(())
         })

@@ -16,7 +16,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_machine::{ChunkSizes, Executor, StateMachine, Volume};
+use lockstep_machine::{ChunkSizes, Executor, SpillOptions, StateMachine, Volume};
 use lockstep_types::{Digest, Genesis, planted};
 use lockstep_wal::{Disk, remove_quarantined};
 
@@ -35,8 +35,8 @@ pub struct MachineSpec {
     pub machine: Arc<dyn StateMachine>,
     /// The sizes of snapshot chunks.
     pub chunk_sizes: ChunkSizes,
-    /// The volume of the snapshots, and the memory beyond which a state that is loaded stays in its chunks.
-    pub spill: Option<(Arc<Volume>, u64)>,
+    /// The volume of the snapshots, and the sizes from which a state that is loaded reads from its chunks.
+    pub spill: Option<(Arc<Volume>, SpillOptions)>,
 }
 
 impl MachineSpec {

@@ -68,6 +68,7 @@ use crate::damage::Damage;
 use crate::snapshot_files::manifest::Chunk;
 use crate::snapshot_files::manifest::Manifest;
 use crate::snapshot_files::{MachineSpec, SnapshotError};
+use crate::space::Phase;
 
 use agreement::{Announcements, ProposalLimiter};
 use base_fetch::BaseFetch;
@@ -234,6 +235,15 @@ impl Snapshots {
 
     pub fn is_writing(&self) -> bool {
         self.writer.is_busy()
+    }
+
+    pub fn phase(&self) -> Phase {
+        match self.writer.written() {
+            Some(written) => Phase::Writing(written),
+            None if self.catalog.awaits_agreement() => Phase::Unagreed,
+            None if self.sweeper.is_idle() => Phase::Idle,
+            None => Phase::Sweeping,
+        }
     }
 
     pub fn last_attempt(&self) -> (Height, u64) {

@@ -68,7 +68,7 @@ pub(super) struct Progress {
 
 impl Progress {
     /// Returns whether the snapshot would not finish within half of the interval at its present speed.
-    fn is_behind(&self) -> bool {
+    pub fn is_behind(&self) -> bool {
         // This is `written / total < logged / (interval / 2)` without the rounding of the divisions.
         let product = |a, b| u128::from(a) * u128::from(b);
         product(self.written, self.interval / 2) < product(self.logged, self.total)

@@ -185,12 +185,12 @@ impl Snapshots {
         consensus: &impl ConsensusView,
         out: &mut OutputBuffer,
     ) {
-        let not_before = |mut progress: Progress| {
-            progress.is_urgent |= self.catalog.is_disk_tight();
+        let not_before = |progress: Progress| {
             self.pace.next_step(now, time, Turn::of(consensus.me(), consensus.config()), &progress)
         };
+        let is_disk_tight = self.catalog.is_disk_tight();
         if !self.sweeper.is_running()
-            && let Some(write) = self.writer.start(now, consensus.durable_height(), not_before)
+            && let Some(write) = self.writer.start(now, consensus.durable_height(), is_disk_tight, not_before)
         {
             out.start_job(Job::Write(write));
         }

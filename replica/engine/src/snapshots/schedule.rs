@@ -24,6 +24,9 @@ pub(super) const BLOCK_OVERHEAD: u64 = 4096;
 const SNAPSHOTS_ON_DISK: u64 = 3;
 /// The intervals that must fit beside them. The log and its spare segments span two, and the third is headroom.
 const INTERVALS_ON_DISK: u64 = 3;
+/// The intervals in the size of a snapshot, on a tight disk. The log and the runs of one take two fifths of that size,
+/// and the rest is for those that come while the next snapshot is written.
+const TIGHT_INTERVALS: u64 = 5;
 /// The memory limit that each block of a retained log needs. Its reference and location take about a quarter of that.
 const MEMORY_PER_BLOCK: u64 = 512;
 
@@ -34,7 +37,11 @@ pub fn scaled_interval(snapshot_bytes: u64, disk_bytes: u64) -> u64 {
 
 /// Returns `percent` of a snapshot's size, or the longest interval that the volume has space for if that is less.
 fn fitting_share(percent: u64, snapshot_bytes: u64, disk_bytes: u64) -> u64 {
-    let fitting = disk_bytes.saturating_sub(SNAPSHOTS_ON_DISK * snapshot_bytes) / INTERVALS_ON_DISK;
+    let with_fallback = disk_bytes.saturating_sub(SNAPSHOTS_ON_DISK * snapshot_bytes) / INTERVALS_ON_DISK;
+    // A state near its quota would otherwise be rewritten after every base interval, however large it is. Its disk is
+    // tight, and does without the older snapshot.
+    let without_fallback = disk_bytes.saturating_sub((SNAPSHOTS_ON_DISK - 1) * snapshot_bytes) / TIGHT_INTERVALS;
+    let fitting = with_fallback.max(without_fallback.min(snapshot_bytes / TIGHT_INTERVALS));
     (snapshot_bytes * percent / 100).min(fitting)
 }
 
@@ -302,6 +309,7 @@ mod tests {
     #[test]
     fn small_volume_shortens_the_interval_down_to_the_base() {
         assert_eq!(thresholds(Case { disk_mib: 3900, ..LARGE }), (vec![300], Some(450)));
+        assert_eq!(thresholds(Case { disk_mib: 3000, ..LARGE }), (vec![200], Some(300)));
         assert_eq!(thresholds(Case { disk_mib: 100, ..LARGE }), (vec![64], Some(128)));
     }
 

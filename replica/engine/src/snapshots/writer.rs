@@ -10,6 +10,7 @@ use super::pace::Progress;
 use super::schedule::BLOCK_OVERHEAD;
 use crate::jobs::SnapshotWrite;
 use crate::output::NEVER;
+use crate::space::Written;
 
 /// The state of snapshot writing.
 #[derive(Debug, Default)]
@@ -27,6 +28,8 @@ struct Attempt {
     /// The end of the pause before the next step.
     resume_at: Option<Moment>,
     progress: Progress,
+    /// The size of the chunks that it has added to the disk.
+    new_bytes: u64,
     /// The state has become suspect, so the result of the running job must be discarded.
     cancelled: bool,
     report: WriteReport,
@@ -44,6 +47,12 @@ pub(super) struct WriteReport {
 impl Writer {
     pub fn is_busy(&self) -> bool {
         self.current.is_some()
+    }
+
+    /// Returns how far the snapshot has come, if one is being written.
+    pub fn written(&self) -> Option<Written> {
+        let attempt = self.current.as_ref()?;
+        Some(Written { listed_bytes: attempt.progress.written, new_bytes: attempt.new_bytes })
     }
 
     pub fn is_cancelled(&self) -> bool {
@@ -87,8 +96,14 @@ impl Writer {
     /// Holds the write of an admitted point until [`Self::start`] releases it.
     pub fn prepare(&mut self, write: SnapshotWrite, progress: Progress, not_reused: BTreeSet<Digest>) {
         let report = WriteReport { kept_up: true, not_reused };
-        self.current =
-            Some(Attempt { waiting: Some(Box::new(write)), resume_at: None, progress, cancelled: false, report });
+        self.current = Some(Attempt {
+            waiting: Some(Box::new(write)),
+            resume_at: None,
+            progress,
+            new_bytes: 0,
+            cancelled: false,
+            report,
+        });
     }
 
     /// Notes a chunk that the write itself has found damaged, and writes again.
@@ -114,6 +129,7 @@ impl Writer {
         &mut self,
         now: Moment,
         durable: Height,
+        is_disk_tight: bool,
         not_before: impl FnOnce(Progress) -> Moment,
     ) -> Option<Box<SnapshotWrite>> {
         let attempt = self.current.as_mut()?;
@@ -124,18 +140,22 @@ impl Writer {
         if !is_ready {
             return None;
         }
-        let start_at = not_before(attempt.progress);
+        let progress = Progress { is_urgent: attempt.progress.is_urgent || is_disk_tight, ..attempt.progress };
+        let start_at = not_before(progress);
         if start_at > now {
             attempt.resume_at = Some(start_at);
             return None;
         }
-        attempt.waiting.take()
+        let mut write = attempt.waiting.take()?;
+        write.set_hurried(progress.is_urgent || progress.is_behind());
+        Some(write)
     }
 
     /// Takes the write back after a step.
     pub fn on_step(&mut self, write: Box<SnapshotWrite>) {
         let attempt = self.current.as_mut().expect("a snapshot is being written");
         attempt.progress.written += write.step_bytes();
+        attempt.new_bytes = write.new_bytes();
         attempt.waiting = Some(write);
     }
 

@@ -2,6 +2,19 @@
 //!
 //! The automatic quota uses the size of the file system, not that of the claim. A size that the storage does not
 //! enforce is no risk, and applying it would restrict services that work today.
+//!
+//! # Why a state gets only a third
+//!
+//! The agreed snapshot stays whole until a quorum has agreed on the next, because it is what repairs the disks and
+//! replaces the replicas meanwhile. Scattered writes change every chunk, so that makes two. The last third is for the
+//! log and the runs. Each way to a half would cost more than the space is worth:
+//!
+//! - **Rewriting range by range, in place.** Until that ended, no replica would have a complete snapshot. Their states
+//!   would depend on runs, which differ between them, so one bad sector on each disk could lose data.
+//! - **Deltas that the replicas agree on.** A state would no longer determine its snapshot. The comparison of replicas,
+//!   the repair of chunks and the verification of backups all rely on that.
+//! - **Granting the overhead of each key, which takes no space.** The capacity would depend on the state. A voter that
+//!   has lost its own would cut the quota of all, and a backup might not fit into an empty service of the same size.
 
 use lockstep_types::quota::{MEMORY_PER_TABLE_BYTE, STATE_BYTES_MAX, STATE_PER_MEMORY_BYTE, UNSHEETED_STATE_BYTES_MAX};
 use lockstep_types::{Capacity, FeatureLevel};

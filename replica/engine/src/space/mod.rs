@@ -29,12 +29,14 @@
 //! | `disk` | The division of the local disk's free space |
 //! | `recent` | The blocks that a report does not reflect yet |
 //! | `screen` | The commands that may use the reserve |
+//! | `turnover` | The pace of the writes during a snapshot |
 //! | `unlogged` | The quota of a service whose feature level cannot be raised |
 
 mod capacity;
 mod disk;
 mod recent;
 mod screen;
+mod turnover;
 mod unlogged;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +51,7 @@ pub(crate) use disk::Storage;
 use disk::{Assessment, DiskBudget};
 use recent::RecentBlocks;
 pub(crate) use screen::{FrameScreen, Screened, screen};
+pub(crate) use turnover::{Phase, Written};
 use unlogged::UnloggedQuota;
 
 use crate::consensus::{ConsensusView, CrashConsensus};
@@ -172,6 +175,7 @@ pub(crate) struct Space {
     budget: DiskBudget,
     /// The last measurement and the resulting report.
     own: Option<(Resources, SpaceReport)>,
+    is_disk_full: bool,
     /// The last report of each voter, with the time of its arrival.
     reports: BTreeMap<Slot, (Moment, SpaceReport)>,
     /// The voters whose full disks do not limit the service's writes.
@@ -193,6 +197,7 @@ impl Space {
             segment_bytes,
             budget: DiskBudget::new(segment_bytes, state.stats.snapshot_bytes),
             own: None,
+            is_disk_full: false,
             reports: BTreeMap::new(),
             left_behind: BTreeSet::new(),
             recent: RecentBlocks::default(),
@@ -214,7 +219,7 @@ impl Space {
         is_halted: bool,
         consensus: &impl ConsensusView,
     ) -> (SpaceReport, bool, LogSpace) {
-        let Assessment { writable_bytes, level, is_tight, wants_snapshot, for_frames } =
+        let Assessment { writable_bytes, level, is_tight, is_full, wants_snapshot, for_frames } =
             self.budget.assess(now, &resources, storage);
         let report = SpaceReport {
             capacity: ReplicaCapacity::of(&resources, self.segment_bytes, state.has_large_writes),
@@ -225,6 +230,7 @@ impl Space {
             wants_snapshot: (wants_snapshot && !is_halted).then_some(state.applied),
         };
         self.own = Some((resources, report));
+        self.is_disk_full = is_full;
         self.recent.expire(now, REPORT_LIFETIME);
         self.reports.retain(|slot, _| consensus.is_voter(*slot));
         self.left_behind.retain(|slot| consensus.is_voter(*slot));
@@ -278,6 +284,12 @@ impl Space {
             0 => u64::MAX,
             total => total.saturating_sub(capacity::LOG_SEGMENTS * self.segment_bytes),
         }
+    }
+
+    /// Returns whether this replica's disk holds up the writes, so that nothing optional should take space.
+    #[inline]
+    pub fn is_disk_full(&self) -> bool {
+        self.is_disk_full
     }
 
     /// Returns whether a new snapshot would free space that this replica needs.

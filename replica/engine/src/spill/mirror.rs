@@ -6,8 +6,9 @@
 //! | Larger, but fits | In memory, and *mirrored* on the disk | Opens the checkpoint, and *warms up* while it serves |
 //! | Does not fit | On the disk | Opens the checkpoint |
 //!
-//! A mirror only saves time at the next start. The replica therefore gives it up on a tight disk, on one that refuses
-//! the runs, and after a failed read. A disk that is merely slower than the writes delays blocks, as it does the log.
+//! A mirror only saves time at the next start. The replica therefore starts none on a tight disk. It gives one up on a
+//! disk that is full or refuses the runs, after a failed read, and under a load that leaves no time for it (see
+//! [`strain`](super::strain)).
 
 use std::sync::Arc;
 
@@ -15,14 +16,14 @@ use lockstep_consensus::Moment;
 use lockstep_machine::{Executor, SpillOptions, Volume, WarmUp};
 use lockstep_types::Height;
 
+use super::strain::{Activity, Strain};
 use crate::jobs::Job;
 use crate::output::OutputBuffer;
 
 /// Microseconds between the failure of a mirror or a warm-up and the next attempt.
 const PAUSE: u64 = 60_000_000;
-/// The most microseconds for which a warm-up leaves the processor to the replay that makes the replica ready. A longer
-/// replay is faster in memory.
-const REPLAY_FIRST: u64 = 2_000_000;
+/// The bytes of entries that a warm-up reads in a microsecond, roughly.
+const WARM_UP_RATE: u64 = 512;
 /// The consensus thread applies the last writes that a warm-up lacks, if they are this fraction of the recent ones.
 const LAST_STEP_DIVISOR: u64 = 64;
 /// The fraction of the cache that is left at least while a warm-up needs the memory.
@@ -34,8 +35,10 @@ pub(super) struct Conditions<'a> {
     pub options: &'a SpillOptions,
     pub volume: &'a Arc<Volume>,
     pub is_disk_tight: bool,
+    pub is_disk_full: bool,
     pub is_halted: bool,
     pub is_rebuilding: bool,
+    pub is_replaying: bool,
     /// Whether the last attempt to write a run has failed.
     pub is_refused: bool,
 }
@@ -53,7 +56,12 @@ pub(super) enum Change {
 #[derive(Debug, Default)]
 pub(super) struct Mirror {
     warm_up: Stage,
+    /// The time at which the replay has begun, while it lasts.
+    replaying_since: Option<Moment>,
+    /// Whether the replay waits for the warm-up.
+    holds_replay: bool,
     paused_until: Moment,
+    strain: Strain,
     /// Whether a file has failed since the last poll.
     has_fault: bool,
     /// Whether a state has outgrown the memory of this process.
@@ -67,6 +75,9 @@ enum Stage {
     #[default]
     Idle,
     /// The warm-up starts once the state is rebuilt, or at this time.
+    ///
+    /// A short replay makes the replica ready sooner than a warm-up. A long one is dozens of times faster in memory.
+    /// Its cost is not known in advance, so it gets as much time as the warm-up would take, and then waits for that.
     Deferred(Moment),
     /// A job has the warm-up.
     Running,
@@ -91,10 +102,21 @@ impl Mirror {
     #[inline]
     pub fn holds_blocks(&self, is_behind: bool) -> bool {
         match self.warm_up {
-            Stage::Idle | Stage::Deferred(_) | Stage::Returned(_) => false,
-            Stage::Running => is_behind,
+            Stage::Idle | Stage::Deferred(_) => false,
+            Stage::Returned(_) => self.holds_replay,
+            Stage::Running => self.holds_replay || is_behind,
             Stage::Finishing => true,
         }
+    }
+
+    /// `is_flushing` says that sealed writes of clients are on their way to the disk.
+    pub fn observe(&mut self, now: Moment, state: &Executor, is_flushing: bool) {
+        let activity = Activity {
+            written_bytes: state.written_bytes(),
+            snapshot_bytes: state.stats().snapshot_bytes,
+            is_flushing: is_flushing && state.is_mirrored(),
+        };
+        self.strain.observe(now, activity);
     }
 
     pub fn on_fault(&mut self) {
@@ -120,21 +142,25 @@ impl Mirror {
         if !state.is_mirrored() || state.has_complete_layers() {
             self.lacks_base_since = None;
         }
+        self.replaying_since = if conditions.is_replaying { self.replaying_since.or(Some(now)) } else { None };
+        self.holds_replay = self.replaying_since.is_some_and(|since| now.since(since) >= warm_up_time(state));
         // Each step takes the journal, which may let blocks continue.
         let unchanged = if matches!(self.warm_up, Stage::Returned(_)) { Change::Journal } else { Change::None };
         if self.continue_warm_up(now, state, conditions, out) {
             return Change::WarmedUp;
         }
-        let Conditions { options, volume, is_disk_tight, is_halted, is_refused, .. } = conditions;
+        let Conditions { options, volume, is_disk_tight, is_disk_full, is_halted, is_rebuilding, is_refused, .. } =
+            conditions;
         let may_start = now >= self.paused_until && !is_halted;
         self.start_warm_up(now, state, may_start, conditions, out);
         if state.has_spilled() {
             return unchanged;
         }
 
+        let is_overloaded = self.strain.is_overloaded();
         if !state.is_mirrored() {
             let is_sizeable = (options.mirror_bytes..=options.resident_bytes).contains(&state.entry_bytes());
-            if !(may_start && is_sizeable && !is_disk_tight) {
+            if !may_start || !is_sizeable || is_disk_tight || is_overloaded || is_rebuilding {
                 return Change::None;
             }
             state.start_mirror(volume);
@@ -142,11 +168,11 @@ impl Mirror {
             return Change::Journal;
         }
 
-        let has_failed = has_fault || is_disk_tight || (is_refused && state.journal_bytes() > options.recent_bytes);
+        let has_failed = has_fault || is_disk_full || (is_refused && state.journal_bytes() > options.recent_bytes);
         if has_failed {
             self.paused_until = now.plus(PAUSE);
         }
-        if !has_failed && state.entry_bytes() >= options.mirror_bytes / 2 {
+        if !has_failed && !is_overloaded && state.entry_bytes() >= options.mirror_bytes / 2 {
             return Change::None;
         }
         // The copy frees the layers and the journal in the background.
@@ -165,7 +191,7 @@ impl Mirror {
         out: &mut OutputBuffer,
     ) {
         let start_at = match self.warm_up {
-            Stage::Idle => now.plus(REPLAY_FIRST),
+            Stage::Idle => now.plus(warm_up_time(state)),
             Stage::Deferred(start_at) => start_at,
             Stage::Running | Stage::Finishing | Stage::Returned(_) => return,
         };
@@ -230,4 +256,9 @@ impl Mirror {
         out.start_job(Job::WarmUp(warm_up));
         false
     }
+}
+
+/// Returns the microseconds that a warm-up takes, roughly.
+fn warm_up_time(state: &Executor) -> u64 {
+    state.entry_bytes() / WARM_UP_RATE
 }

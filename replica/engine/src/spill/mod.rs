@@ -7,6 +7,7 @@
 
 pub(crate) mod checkpoint;
 mod mirror;
+mod strain;
 
 use std::sync::Arc;
 
@@ -57,8 +58,11 @@ pub struct SpillStatus {
 pub(crate) struct Situation<'a, C> {
     pub consensus: &'a C,
     pub is_disk_tight: bool,
+    pub is_disk_full: bool,
     pub is_halted: bool,
     pub is_rebuilding: bool,
+    /// Whether it is rebuilding, and knows how far. Until then it may only be waiting for a leader.
+    pub is_replaying: bool,
     /// The microseconds for which this process has executed blocks.
     pub busy_time: u64,
 }
@@ -278,6 +282,9 @@ impl Spill {
         let skips_merges = situation.is_disk_tight || self.mirror.is_warming_up();
         let level_count = if skips_merges { 1 } else { COMPACTION_LEVELS };
         self.start_compactions(executor, level_count, out);
+        // A replay writes as fast as it can, which says nothing about the load.
+        let is_flushing = self.levels[0] == Level::Running && !situation.is_rebuilding;
+        self.mirror.observe(now, executor, is_flushing);
         has_new_tables || has_changed_form || has_sealed
     }
 
@@ -295,8 +302,10 @@ impl Spill {
             options: &self.options,
             volume: &self.volume,
             is_disk_tight: situation.is_disk_tight,
+            is_disk_full: situation.is_disk_full,
             is_halted: situation.is_halted,
             is_rebuilding: situation.is_rebuilding,
+            is_replaying: situation.is_replaying,
             is_refused: self.is_refused,
         };
         let change = self.mirror.poll(now, executor, conditions, out);

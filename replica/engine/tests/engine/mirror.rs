@@ -46,6 +46,11 @@ fn write(group: &mut Group, numbers: impl IntoIterator<Item = usize>, bytes: usi
     numbers.into_iter().for_each(|number| group.put(leader, key(number), bytes));
 }
 
+fn put(number: usize) -> Operation {
+    let body = KvRequest::Put { key: key(number % KEYS).into(), value: vec![b'x'; 50].into() }.encode();
+    Operation::Command(Command::Plain { body }.encode())
+}
+
 fn delete(group: &mut Group, numbers: impl IntoIterator<Item = usize>) {
     let leader = group.leader().expect("there is a leader");
     for number in numbers {
@@ -137,16 +142,79 @@ fn warm_up_ends_although_writes_never_pause() {
     let follower = group.follower();
     group.down(follower);
     group.up(follower);
-    let put = |number| {
-        let body = KvRequest::Put { key: key(number % KEYS).into(), value: vec![b'x'; 50].into() }.encode();
-        Operation::Command(Command::Plain { body }.encode())
-    };
     let has_ended = (0..2000).any(|number| {
         group.send(leader, put(number));
         group.turn();
         is_mirrored(&group, follower)
     });
     assert!(has_ended);
+}
+
+#[test]
+fn restart_without_a_checkpoint_loads_the_state_and_needs_no_new_snapshot_for_its_mirror() {
+    let mut group = mirrored();
+    let follower = group.follower();
+    group.down(follower);
+    fs::remove_file(group.folder(follower).join(CHECKPOINT_FILE)).unwrap();
+    group.up(follower);
+    assert!(!group.running(follower).engine.has_resumed() && is_mirrored(&group, follower));
+    group.until("there is a checkpoint", |group| has_checkpoint(group, follower));
+    assert_eq!(group.status(follower).snapshots.counters.taken, 0);
+
+    group.down(follower);
+    group.up(follower);
+    assert!(group.running(follower).engine.has_resumed());
+    assert_equals_leader(&mut group, follower);
+}
+
+#[test]
+fn long_replay_waits_for_the_warm_up() {
+    let mut group = mirrored();
+    let follower = group.follower();
+    group.down(follower);
+    write(&mut group, 0..60, 45);
+    group.up(follower);
+    group.hosts.get_mut(&slot(follower)).unwrap().jobs_paused = true;
+    group.run_for_ms(1000);
+    let status = group.status(follower);
+    assert!(status.spill.has_spilled && status.head > status.applied, "{status:?}");
+
+    group.hosts.get_mut(&slot(follower)).unwrap().jobs_paused = false;
+    assert_equals_leader(&mut group, follower);
+    assert!(is_mirrored(&group, follower));
+}
+
+#[test]
+fn mirror_gives_way_to_a_lasting_load_and_returns_after_it() {
+    let mut group = mirrored();
+    let leader = group.leader().expect("there is a leader");
+    let follower = group.follower();
+    group.hosts.get_mut(&slot(follower)).unwrap().job_interval = 20;
+    let mut has_layers = Vec::new();
+    for number in 0..400 {
+        group.send(leader, put(number));
+        group.run_for_ms(20);
+        has_layers.push(group.status(follower).spill.has_complete_layers);
+    }
+    assert!(has_layers[0] && !has_layers[300..].contains(&true));
+
+    group.hosts.get_mut(&slot(follower)).unwrap().job_interval = 1;
+    group.until("the mirror is back", |group| is_mirrored(group, follower) && has_checkpoint(group, follower));
+    assert_equals_leader(&mut group, follower);
+}
+
+#[test]
+fn mirror_outlasts_a_tight_disk_but_not_a_full_one() {
+    let mut group = mirrored();
+    let follower = group.follower();
+    let segment_bytes = group.options.wal.segment_bytes;
+    for (free_segments, keeps_mirror) in [(3, true), (0, false)] {
+        let disk_free_bytes = free_segments * segment_bytes;
+        let resources = Resources { disk_free_bytes, active_segment: u64::MAX, ..Resources::default() };
+        group.deliver(follower, Event::Measured(resources));
+        group.run_for_ms(100);
+        assert_eq!(is_mirrored(&group, follower), keeps_mirror);
+    }
 }
 
 #[test]

@@ -475,6 +475,38 @@ fn restart_without_a_checkpoint_or_an_index_reads_the_segment() {
 }
 
 #[test]
+fn index_of_a_segment_that_this_process_has_filled_needs_no_read() {
+    let mut group = with_small_segments(1);
+    group.up(1);
+    group.until("there is a leader", |group| group.leader().is_some());
+    fill(&mut group);
+    let last_indexed = |group: &Group| indexed_segment(group.files(1, is_index).last().unwrap()).unwrap();
+    let active = last_indexed(&group) + 1;
+    let file = fs::OpenOptions::new().write(true).open(group.folder(1).join(lockstep_wal::segment_file(active)));
+    std::os::unix::fs::FileExt::write_all_at(&file.unwrap(), &[7; 4096], 0).unwrap();
+    (0..20).for_each(|number| group.put(1, format!("key {number}"), 10));
+    group.until("it has an index", |group| group.files(1, |file| indexed_segment(file) == Some(active)).len() == 1);
+}
+
+#[test]
+fn snapshot_keeps_up_with_the_runs_of_unceasing_writes() {
+    let sizes = VolumeSizes { page: 128, part: 128, pack: 512, cache: 0, gap: 1 };
+    let spill =
+        SpillOptions { resident_bytes: 2000, mirror_bytes: u64::MAX, recent_bytes: 1000, sizes, memory_bytes: None };
+    let chunks = ChunkSizes { cut: 128, max: 256 };
+    let mut group = Group::start_with(1, EngineOptions { spill, chunks, ..EngineOptions::default() });
+    let mut most_run_bytes = 0;
+    for number in 0..1500 {
+        group.put(1, format!("key {}", number * 7 % 300), 100);
+        if number > 300 {
+            most_run_bytes = most_run_bytes.max(group.status(1).spill.run_bytes);
+        }
+    }
+    let snapshot_bytes = group.status(1).machine.snapshot_bytes;
+    assert!(most_run_bytes < snapshot_bytes / 2, "{most_run_bytes} of {snapshot_bytes}");
+}
+
+#[test]
 fn damaged_index_is_reported_and_written_again() {
     let (mut group, follower) = with_long_log();
     let file = group.files(follower, is_index).remove(1);

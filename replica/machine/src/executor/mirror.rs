@@ -38,7 +38,7 @@ impl Executor {
 
     /// Starts to write a state in memory to the disk too. Its layers are complete with its next snapshot.
     pub fn start_mirror(&mut self, volume: &Arc<Volume>) {
-        self.stores_mut().into_iter().for_each(|store| store.start_mirror(volume));
+        self.stores_mut().into_iter().for_each(|store| store.start_mirror(volume, None));
     }
 
     /// Ends the mirror, or the warm-up of a state that has spilled.
@@ -49,6 +49,11 @@ impl Executor {
     /// Returns the approximate memory of the writes that the mirror or the warm-up lacks.
     pub fn journal_bytes(&self) -> u64 {
         self.stores().iter().map(|store| store.journal_bytes()).sum()
+    }
+
+    /// Returns a counter of the bytes that blocks have written. It may start again when the state changes its form.
+    pub fn written_bytes(&self) -> u64 {
+        self.stores().iter().map(|store| store.written_bytes()).sum()
     }
 
     /// Sets the writes of a mirrored state aside for a compaction of level 0, in constant time.

@@ -46,6 +46,14 @@ impl Bases {
         self.builders.map(|builder| builder.finish_base(has_stable_chunks))
     }
 
+    /// Makes the tables the mirrors of two resident stores that have the same entries.
+    pub fn into_mirrors(self, stores: [&mut Store; 2]) {
+        let volume = Arc::clone(&self.volume);
+        for (store, table) in stores.into_iter().zip(self.into_tables()) {
+            store.start_mirror(&volume, Some(table));
+        }
+    }
+
     pub fn into_stores(self) -> [Store; 2] {
         let volume = Arc::clone(&self.volume);
         self.into_tables().map(|table| Store::on_base(&volume, table))

@@ -230,7 +230,11 @@ impl Chunks {
             Position::Between { previous, next } => base.part_between(previous.key(), next.key())?,
             Position::Part(number) => *number,
         };
-        let part = base.unchanged(number).filter(|part| has(part.chunk))?;
+        // This comes first because it reads nothing.
+        if !base.chunk_of(number).is_some_and(has) {
+            return None;
+        }
+        let part = base.unchanged(number)?;
 
         // A chunk that differs is encoded after all, so that the replica finds its snapshot to differ from the others.
         let was_compared = self.frozen.is_sampled(part.chunk);

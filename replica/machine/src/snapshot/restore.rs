@@ -13,7 +13,7 @@ use super::base::Bases;
 use super::chunker::{Boundaries, CHUNK_BYTES_MAX, ChunkSizes, Chunker};
 use super::error::{Fault, RestoreError};
 use super::{CANCELLED, COUNT_MAX, FAILED, HEAD, Head, Origin, REPLIED, SESSIONS, STORE, SYSTEM, session_name};
-use crate::executor::{Executor, REPLY_BYTES_MAX, Scratch};
+use crate::executor::{Executor, REPLY_BYTES_MAX, Scratch, SpillOptions};
 use crate::machine::{MachineError, StateMachine, by_name};
 use crate::sessions::{Answer, Position, Reply, Session, Sessions};
 use crate::store::{Layout, Store, Value, Volume};
@@ -42,11 +42,22 @@ pub struct Restoring {
     keys: u64,
     system_keys: u64,
     last_key: Option<Vec<u8>>,
-    /// Until the head has arrived: the place of the chunks, and the memory that their contents would leave of the limit.
-    spill: Option<(Arc<Volume>, Option<u64>)>,
+    /// Where the chunks are. The head decides whether the state reads from them.
+    place: Option<Place>,
     scratch: Option<Scratch>,
-    /// Set if the entries stay on the disk.
+    /// Set if the chunks become the base of the state.
     bases: Option<Bases>,
+    /// Whether the entries are loaded into memory.
+    is_resident: bool,
+}
+
+/// The volume that has the chunks, their total size, and the memory from which a state needs them as its base.
+#[derive(Debug)]
+struct Place {
+    volume: Arc<Volume>,
+    snapshot_bytes: u64,
+    resident_bytes: u64,
+    mirror_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -84,24 +95,30 @@ impl Restoring {
             keys: 0,
             system_keys: 0,
             last_key: None,
-            spill: None,
+            place: None,
             scratch: None,
             bases: None,
+            is_resident: true,
         }
     }
 
-    /// Leaves the entries in their chunks if they would take more than `resident_bytes` of memory. Those chunks have
-    /// `snapshot_bytes` in total, and must be on the volume before the restore finishes.
+    /// Leaves the entries in their chunks if they would take more memory than `options` allow. A state that fits and is
+    /// large enough gets the chunks as the base of its mirror. They have `snapshot_bytes` in total, and must be on the
+    /// volume before the restore finishes.
     #[must_use]
-    pub fn spilling(self, volume: &Arc<Volume>, resident_bytes: u64, snapshot_bytes: u64) -> Self {
-        Restoring { spill: Some((Arc::clone(volume), resident_bytes.checked_sub(snapshot_bytes))), ..self }
+    pub fn spilling(self, volume: &Arc<Volume>, options: &SpillOptions, snapshot_bytes: u64) -> Self {
+        let SpillOptions { resident_bytes, mirror_bytes, .. } = *options;
+        let place = Place { volume: Arc::clone(volume), snapshot_bytes, resident_bytes, mirror_bytes };
+        Restoring { place: Some(place), ..self }
     }
 
     /// Copies the entries to `scratch` if they do not fit in memory, and lets the executor use it too. The chunks have
     /// `snapshot_bytes` in total.
     #[must_use]
     pub fn with_scratch(self, scratch: &Scratch, snapshot_bytes: u64) -> Self {
-        let restoring = self.spilling(&scratch.volume, scratch.options.resident_bytes, snapshot_bytes);
+        // A tool does not restart.
+        let options = SpillOptions { mirror_bytes: u64::MAX, ..scratch.options };
+        let restoring = self.spilling(&scratch.volume, &options, snapshot_bytes);
         Restoring { scratch: Some(scratch.clone()), ..restoring }
     }
 
@@ -110,16 +127,28 @@ impl Restoring {
     /// # Errors
     /// The chunk is not the valid next chunk of a snapshot of this service, or an earlier chunk was rejected.
     pub fn chunk(&mut self, chunk: Bytes) -> Result<(), RestoreError> {
+        self.add_chunk(&chunk, None)
+    }
+
+    /// Like [`Self::chunk`], for a caller that has verified the chunk's digest.
+    ///
+    /// # Errors
+    /// See there.
+    pub fn verified_chunk(&mut self, digest: Digest, chunk: &Bytes) -> Result<(), RestoreError> {
+        self.add_chunk(chunk, Some(digest))
+    }
+
+    fn add_chunk(&mut self, chunk: &Bytes, digest: Option<Digest>) -> Result<(), RestoreError> {
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
-        self.read_chunk(&chunk).map_err(|fault| {
+        self.read_chunk(chunk).map_err(|fault| {
             let error = RestoreError { chunk: self.chunks, fault };
             self.error = Some(error.clone());
             error
         })?;
         if let Some(bases) = &mut self.bases {
-            bases.add(Digest::of(&chunk), &chunk);
+            bases.add(digest.unwrap_or_else(|| Digest::of(chunk)), chunk);
         }
         self.chunks += 1;
         Ok(())
@@ -148,8 +177,10 @@ impl Restoring {
         if self.system_keys != head.system_keys {
             return Err(missing("system keys", self.system_keys, head.system_keys));
         }
-        if let Some(bases) = self.bases {
-            [self.store, self.system.store] = bases.into_stores();
+        match self.bases {
+            Some(bases) if self.is_resident => bases.into_mirrors([&mut self.store, &mut self.system.store]),
+            Some(bases) => [self.store, self.system.store] = bases.into_stores(),
+            None => {}
         }
         let executor = Executor::from_parts(self.machine, head, self.sessions, self.store, self.system);
         Ok(self.scratch.iter().fold(executor, Executor::with_scratch))
@@ -186,10 +217,7 @@ impl Restoring {
                 if planted!("quota-not-restored") {
                     self.system.registers.quota.explicit = None;
                 }
-                let overhead = (head.keys + head.system_keys).saturating_mul(ENTRY_OVERHEAD - Value::RECORD_OVERHEAD);
-                let spill = self.spill.take().filter(|(_, left)| left.is_none_or(|left| left < overhead));
-                let boundaries = Boundaries::at(head.registers.level);
-                self.bases = spill.map(|(volume, _)| Bases::new(&volume, boundaries, self.scratch.is_some()));
+                self.choose_form(&head);
                 self.head = Some(head);
                 self.kind = HEAD;
                 return Ok(());
@@ -232,6 +260,18 @@ impl Restoring {
             }
         }
         Ok(())
+    }
+
+    /// Decides whether the state is going to be resident, mirrored or spilled.
+    fn choose_form(&mut self, head: &Head) {
+        let Some(Place { volume, snapshot_bytes, resident_bytes, mirror_bytes }) = self.place.take() else { return };
+        let overhead = (head.keys + head.system_keys).saturating_mul(ENTRY_OVERHEAD - Value::RECORD_OVERHEAD);
+        let memory_bytes = snapshot_bytes.saturating_add(overhead);
+        self.is_resident = memory_bytes <= resident_bytes;
+        if !self.is_resident || memory_bytes > mirror_bytes {
+            let boundaries = Boundaries::at(head.registers.level);
+            self.bases = Some(Bases::new(&volume, boundaries, self.scratch.is_some()));
+        }
     }
 
     /// Reads a session or one of its answers. Returns the session's name once it is complete.
@@ -283,7 +323,7 @@ impl Restoring {
         let (key, entry) = self.entry(reader, rest, Store::VALUE_BYTES_MAX)?;
         self.machine.check(key, &entry).map_err(|reason| Fault::Entry { reason })?;
         self.keys += 1;
-        if self.bases.is_none() {
+        if self.is_resident {
             self.store.restore(entry);
         }
         Ok(key)
@@ -302,7 +342,7 @@ impl Restoring {
         let (key, entry) = self.entry(reader, rest, CHUNK_BYTES_MAX)?;
         self.system.admit(key, &entry.to_bytes()).map_err(|reason| Fault::Entry { reason })?;
         self.system_keys += 1;
-        if self.bases.is_none() {
+        if self.is_resident {
             self.system.store.restore(entry);
         }
         Ok(key)

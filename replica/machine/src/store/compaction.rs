@@ -9,7 +9,7 @@ use super::gaps::Union;
 use super::layers::{Content, LayerContent, Layers, Replacement, Target};
 use super::merge::Merge;
 use super::sorted::Span;
-use super::table::{Table, TableBuilder};
+use super::table::{Precision, Table, TableBuilder};
 use super::value::Value;
 
 /// A compaction in progress. It can run on any thread while the store changes.
@@ -46,12 +46,13 @@ pub enum Compacted {
 impl Compaction {
     pub(super) fn due(layers: &Layers, level: usize, is_mirror: bool) -> Option<Box<Self>> {
         let (target, inputs) = layers.due(level, is_mirror)?;
+        let precision = if is_mirror { Precision::High } else { Precision::Usual };
         Some(Box::new(Compaction {
             target,
             inputs: inputs.cloned().collect(),
             stage: Stage::Unopened,
             part_bytes: layers.volume.sizes.part,
-            builder: TableBuilder::new(&layers.volume),
+            builder: TableBuilder::with_precision(&layers.volume, precision),
         }))
     }
 

@@ -9,7 +9,8 @@ use super::value::{Value, successor};
 #[derive(Clone, Debug)]
 pub(super) struct Merge {
     /// The cursors that have a record, each with the age of its layer. The one whose record comes next is the last.
-    cursors: Vec<(Cursor, usize)>,
+    /// They are boxed, because a merge of many runs moves half of them for each record.
+    cursors: Vec<(Box<Cursor>, usize)>,
     /// The layers that have gaps in the span, newest first.
     shadows: Vec<Shadow>,
     limit: Limit,
@@ -80,7 +81,7 @@ impl Merge {
             let cursor = rest.and_then(|rest| cursor.seek(rest));
             self.add(cursor, age);
         }
-        self.cursors.last_mut().map(|(cursor, _)| cursor)
+        self.cursors.last_mut().map(|(cursor, _)| &mut **cursor)
     }
 
     /// Returns a gap that hides the next record.
@@ -106,7 +107,7 @@ impl Merge {
         #[cfg(test)]
         RECORDS_PASSED.set(RECORDS_PASSED.get() + 1);
         if let Some(cursor) = cursor {
-            self.cursors.push((cursor, age));
+            self.cursors.push((Box::new(cursor), age));
             self.settle();
         }
     }
@@ -118,15 +119,16 @@ impl Merge {
             self.cursors.pop();
             return;
         };
-        let comes_later = |(other, other_age): &(Cursor, usize)| {
+        let comes_later = |(other, other_age): &(Box<Cursor>, usize)| {
             let order = other.key().cmp(&Some(key));
             let order = if self.limit.is_back { order.reverse() } else { order };
             order.then(other_age.cmp(age)).is_gt()
         };
-        let place = others.iter().rposition(comes_later).map_or(0, |later| later + 1);
-        if place < others.len() {
-            self.cursors[place..].rotate_right(1);
+        if others.last().is_none_or(comes_later) {
+            return;
         }
+        let place = others.partition_point(comes_later);
+        self.cursors[place..].rotate_right(1);
     }
 }
 

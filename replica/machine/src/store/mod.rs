@@ -326,6 +326,10 @@ impl Store {
         self.entries.has_spilled()
     }
 
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.entries.written_bytes
+    }
+
     pub(crate) fn recent_bytes(&self) -> u64 {
         self.entries.recent_bytes()
     }
@@ -383,8 +387,8 @@ impl Store {
         self.entries.layers().is_some_and(Layers::has_base)
     }
 
-    pub(crate) fn start_mirror(&mut self, volume: &Arc<Volume>) {
-        self.entries.start_mirror(volume);
+    pub(crate) fn start_mirror(&mut self, volume: &Arc<Volume>, base: Option<Table>) {
+        self.entries.start_mirror(volume, base);
     }
 
     pub(crate) fn stop_journal(&mut self) {

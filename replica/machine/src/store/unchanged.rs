@@ -65,8 +65,16 @@ impl BaseParts {
         if previous < self.start_of(part)? { Some(part) } else { None }
     }
 
+    /// Returns the chunk that has the records of a part, unless a pack has them.
+    pub fn chunk_of(&self, part: usize) -> Option<Digest> {
+        self.start_of(part)?;
+        let [FileId::Chunk(chunk), _] = self.base.files_of(part) else { return None };
+        Some(chunk)
+    }
+
     /// Returns a part if a chunk that starts with it would be its own. The parts of the calls must not descend.
     pub fn unchanged(&mut self, part: usize) -> Option<KeptPart> {
+        let chunk = self.chunk_of(part)?;
         let start = self.start_of(part)?;
         let is_outdated = match &self.next_change {
             NextChange::Unknown => true,
@@ -74,26 +82,39 @@ impl BaseParts {
             NextChange::None => false,
         };
         if is_outdated {
-            self.next_change = self.first_change_from(start).map_or(NextChange::None, NextChange::At);
+            self.next_change = self.next_change_from(start, part).map_or(NextChange::None, NextChange::At);
         }
         if let NextChange::At(key) = &self.next_change
-            && self.start_of(part + 2).is_none_or(|end| key.as_slice() < end)
+            && self.affects(key, part)
         {
             return None;
         }
 
-        let [FileId::Chunk(chunk), pack] = self.base.files_of(part) else { return None };
+        let [_, pack] = self.base.files_of(part);
         Some(KeptPart { chunk, base: Arc::clone(&self.base), number: part, used_pack_bytes: self.index_bytes[&pack] })
     }
 
-    /// Returns the lowest key from `start` on that has a record or a gap above the base.
-    fn first_change_from(&self, start: &[u8]) -> Option<Vec<u8>> {
+    /// Returns whether a change at a key, which is not below a part, lies in that part or the next.
+    fn affects(&self, key: &[u8], part: usize) -> bool {
+        self.start_of(part + 2).is_none_or(|end| key < end)
+    }
+
+    /// Returns a key that affects the part at `start`, or else the lowest one above it that has a record or a gap in a
+    /// layer. Each layer costs a read, so the search ends at the first one that affects the part.
+    fn next_change_from(&self, start: &[u8], part: usize) -> Option<Vec<u8>> {
         let span = Span { start, end: None, is_back: false };
         let first_record = |layer: &Content| Some(Cursor::open(&layer.records, span)?.key()?.to_vec());
         let first_in_gap = |layer: &Content| {
             let gap = layer.gaps.first_in(span).filter(|_| !planted!("chunk-kept-below-gap"))?;
             Some(gap.start().max(start).to_vec())
         };
-        self.above.iter().flat_map(|layer| [first_record(layer), first_in_gap(layer)]).flatten().min()
+        let mut later_changes = Vec::new();
+        for key in self.above.iter().flat_map(|layer| [first_record(layer), first_in_gap(layer)]).flatten() {
+            if self.affects(&key, part) {
+                return Some(key);
+            }
+            later_changes.push(key);
+        }
+        later_changes.into_iter().min()
     }
 }

@@ -8,11 +8,11 @@
 //! ```
 //!
 //! A *mirrored* store has all entries in its tree, and reads nothing else. It also keeps the layers of a store that has
-//! spilled, so that it can have a checkpoint: a [`Journal`] collects its writes, and each seal makes that a layer. The
-//! mirror of a resident store begins without a base, and is complete once a snapshot has supplied one.
+//! spilled, so that it can have a checkpoint: a [`Journal`] collects its writes, and each seal makes that a layer. Its
+//! base is the snapshot from which the store was loaded. A mirror that starts later is complete with the next snapshot.
 //!
-//! A store that comes from a checkpoint or from a large snapshot has spilled. If it fits in memory, a *warm-up* reads
-//! it into a tree while it serves, and its layers then become the mirror.
+//! A store that comes from a checkpoint has spilled. If it fits in memory, a *warm-up* reads it into a tree while it
+//! serves, and its layers then become the mirror.
 
 use std::sync::Arc;
 
@@ -22,6 +22,7 @@ use super::{Entries, Spilled};
 use crate::store::journal::{Journal, Write};
 use crate::store::layers::{LayerContent, Layers};
 use crate::store::sorted::Span;
+use crate::store::table::Table;
 use crate::store::tree::Tree;
 use crate::store::value::Value;
 use crate::store::volume::Volume;
@@ -85,9 +86,11 @@ impl Entries {
         self.mirror.is_some()
     }
 
-    pub fn start_mirror(&mut self, volume: &Arc<Volume>) {
+    /// `base` must have the same entries as the store.
+    pub fn start_mirror(&mut self, volume: &Arc<Volume>, base: Option<Table>) {
         assert!(self.layers().is_none(), "only a resident store starts a mirror");
-        self.mirror = Some(Arc::new(Layers::without_base(volume)));
+        let layers = if base.is_some() { Layers::new(volume, base) } else { Layers::without_base(volume) };
+        self.mirror = Some(Arc::new(layers));
         self.journal = Some(Arc::default());
     }
 
@@ -100,6 +103,7 @@ impl Entries {
     /// Takes the write set of a block that has ended.
     #[inline]
     pub fn on_block(&mut self, write_set: &[u8]) {
+        self.written_bytes += write_set.len() as u64;
         if let Some(journal) = &mut self.journal
             && !write_set.is_empty()
         {

@@ -59,6 +59,8 @@ pub(super) struct Entries {
     mirror: Option<Arc<Layers>>,
     /// The writes that the mirror lacks, or those that the warm-up of a store that has spilled lacks.
     journal: Option<Arc<Journal>>,
+    /// The size of the write sets of all blocks since the store came into being in this process.
+    pub written_bytes: u64,
 }
 
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use lockstep_types::Digest;
 
-use super::filter::{self, KeyHash};
+use super::filter::{self, KeyHash, Precision};
 use super::pages::{Page, Pages};
 use super::{Part, Table};
 use crate::store::unchanged::KeptPart;
@@ -16,6 +16,7 @@ use crate::store::volume::{Block, File, FileId, Volume};
 #[derive(Debug)]
 pub(crate) struct TableBuilder {
     volume: Arc<Volume>,
+    precision: Precision,
     table: Table,
     /// The pack that is being filled, and its contents.
     pack: Option<Arc<File>>,
@@ -36,8 +37,18 @@ struct PageDraft<'a> {
 
 impl TableBuilder {
     pub fn new(volume: &Arc<Volume>) -> Self {
-        let volume = Arc::clone(volume);
-        TableBuilder { volume, table: Table::default(), pack: None, contents: Vec::new(), has_kept_last: false }
+        TableBuilder::with_precision(volume, Precision::Usual)
+    }
+
+    pub(in crate::store) fn with_precision(volume: &Arc<Volume>, precision: Precision) -> Self {
+        TableBuilder {
+            volume: Arc::clone(volume),
+            precision,
+            table: Table::default(),
+            pack: None,
+            contents: Vec::new(),
+            has_kept_last: false,
+        }
     }
 
     /// Adds the records of a valid chunk, which follow the byte for its kind. They are copied unless the volume has the
@@ -155,7 +166,7 @@ impl TableBuilder {
         self.table.records += hashes.len();
         self.table.record_bytes += contents.len() as u64;
 
-        let filter = self.add_index(&filter::build(&hashes));
+        let filter = self.add_index(&filter::build(&hashes, self.precision));
         let pages = self.add_index(&pages);
         let pack = self.pack();
         self.table.parts.push(Part { lower, records: file, pack, filter, pages });

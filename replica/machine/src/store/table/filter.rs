@@ -1,8 +1,15 @@
 //! The Bloom filter of a part. A write must know what it replaces, so most lookups are for keys that a table lacks.
 
-/// With these, about one absent key in 120 passes.
-const BITS_PER_KEY: usize = 10;
 const PROBES: u32 = 7;
+
+/// The size of a filter, in bits for each key. A lookup need not know it.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::store) enum Precision {
+    /// About one absent key in 120 passes.
+    Usual = 10,
+    /// About one in 1,400 passes. A mirror has dozens of runs, and each false hit is a read that nothing has announced.
+    High = 16,
+}
 
 /// The hash of a key. A client that chooses colliding keys costs one read of a page for each, as any random key may.
 #[derive(Clone, Copy, Debug)]
@@ -29,8 +36,8 @@ impl KeyHash {
     }
 }
 
-pub(super) fn build(keys: &[KeyHash]) -> Vec<u8> {
-    let bytes = (keys.len() * BITS_PER_KEY).div_ceil(8);
+pub(super) fn build(keys: &[KeyHash], precision: Precision) -> Vec<u8> {
+    let bytes = (keys.len() * precision as usize).div_ceil(8);
     let mut filter = vec![0; bytes];
     keys.iter().flat_map(|key| key.bits(bytes)).for_each(|(byte, mask)| filter[byte] |= mask);
     filter
@@ -47,9 +54,11 @@ mod tests {
     #[test]
     fn filter_passes_its_keys_and_few_others() {
         let key = |number: u32| KeyHash::of(format!("transfer/{number:08}").as_bytes());
-        let filter = build(&Vec::from_iter((0..2000).map(key)));
-        assert!((0..2000).all(|number| may_contain(&filter, key(number))));
-        let passed = (2000..102_000).filter(|number| may_contain(&filter, key(*number))).count();
-        assert!(passed < 1200, "{passed}");
+        for (precision, passed_max) in [(Precision::Usual, 1200), (Precision::High, 120)] {
+            let filter = build(&Vec::from_iter((0..2000).map(key)), precision);
+            assert!((0..2000).all(|number| may_contain(&filter, key(number))));
+            let passed = (2000..102_000).filter(|number| may_contain(&filter, key(*number))).count();
+            assert!(passed < passed_max, "{passed}");
+        }
     }
 }

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 pub(crate) use build::TableBuilder;
 use bytes::Bytes;
 pub(super) use cursor::TableCursor;
-pub(super) use filter::KeyHash;
+pub(super) use filter::{KeyHash, Precision};
 use lockstep_types::DecodeError;
 use lockstep_types::codec::{Reader, Writer};
 use pages::Pages;

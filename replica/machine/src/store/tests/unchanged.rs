@@ -5,7 +5,7 @@ use lockstep_types::{Command, FeatureLevel};
 use proptest::prelude::*;
 
 use super::*;
-use crate::executor::{Executor, WarmUp};
+use crate::executor::{Executor, SpillOptions, WarmUp};
 use crate::key_value::KeyValue;
 use crate::snapshot::{ChunkSizes, Restoring};
 use crate::testing::{Log, feed, genesis};
@@ -113,14 +113,17 @@ impl Pair {
         self.spilled = Executor::open_checkpoint(self.restoring(), reader, &self.volume).unwrap();
     }
 
-    /// Replaces the spilled state with a snapshot of the other one.
-    fn install(&mut self) {
-        let mut restoring = self.restoring().spilling(&self.volume, 0, 1);
+    /// Replaces the state that has layers with a snapshot of the other one.
+    fn install(&mut self, fits_in_memory: bool) {
+        let resident_bytes = if fits_in_memory { u64::MAX } else { 0 };
+        let options = SpillOptions { resident_bytes, mirror_bytes: 0, ..SpillOptions::within(None) };
+        let mut restoring = self.restoring().spilling(&self.volume, &options, 1);
         for chunk in self.resident.executor.freeze().chunks(self.sizes) {
             self.store_chunk(&chunk);
             restoring.chunk(chunk).unwrap();
         }
         self.spilled = restoring.finish().unwrap();
+        assert!(self.spilled.has_complete_layers() && self.spilled.is_mirrored() == fits_in_memory);
     }
 
     fn store_chunk(&self, chunk: &[u8]) {
@@ -177,7 +180,8 @@ enum Step {
     Seal,
     Flush,
     Restart,
-    Install,
+    /// Whether the state fits in memory.
+    Install(bool),
     RaiseLevel,
     WarmUp(usize),
     RestartMirror,
@@ -196,7 +200,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Seal),
         4 => Just(Step::Flush),
         1 => Just(Step::Restart),
-        1 => Just(Step::Install),
+        2 => any::<bool>().prop_map(Step::Install),
         1 => Just(Step::RaiseLevel),
         4 => prop::sample::select(&[1, 2, 1000][..]).prop_map(Step::WarmUp),
         1 => Just(Step::RestartMirror),
@@ -218,7 +222,7 @@ proptest! {
                 Step::Seal => pair.spilled.seal(&pair.volume),
                 Step::Flush => pair.flush(),
                 Step::Restart => pair.restart(),
-                Step::Install => pair.install(),
+                Step::Install(fits_in_memory) => pair.install(fits_in_memory),
                 Step::RaiseLevel => pair.raise_level(),
                 Step::WarmUp(steps) => pair.warm_up(steps),
                 Step::RestartMirror => pair.restart_mirror(),

@@ -5,6 +5,7 @@ use lockstep_consensus::Moment;
 use lockstep_types::Height;
 
 use super::Resources;
+use super::turnover::{Phase, Reading, Shares, Turnover};
 
 /// The segments that ordinary writes leave free. Deletes use one, one is always allocated ahead, and the third covers
 /// the space that is too small for a whole segment.
@@ -51,9 +52,15 @@ pub(crate) struct Storage {
     pub run_bytes: u64,
     /// The height and the size of the last snapshot that this process started to write.
     pub last_attempt: (Height, u64),
-    pub is_writing_snapshot: bool,
+    pub phase: Phase,
     /// Whether the state can take no further writes, as in [`DiskLevel::Exhausted`].
     pub is_exhausted: bool,
+}
+
+impl Storage {
+    fn is_writing_snapshot(&self) -> bool {
+        matches!(self.phase, Phase::Writing(_))
+    }
 }
 
 /// The result of one measurement.
@@ -64,6 +71,8 @@ pub(super) struct Assessment {
     pub level: DiskLevel,
     /// Whether old snapshots and the log should be dropped as early as possible.
     pub is_tight: bool,
+    /// Whether writes lack space, and not only because they keep in step with a snapshot.
+    pub is_full: bool,
     /// Whether a new snapshot would free space.
     pub wants_snapshot: bool,
     /// The space for signed frames, in the Byzantine model.
@@ -77,6 +86,10 @@ pub(super) struct DiskBudget {
     level: DiskLevel,
     /// While no write fits: the time since which that is so, and the last time at which a snapshot was under way.
     waiting: Option<(Moment, Moment)>,
+    turnover: Option<Turnover>,
+    /// Whether the disk was tight at the last measurement, and if so, whether it has yet to drop what it can.
+    was_tight: bool,
+    is_shedding: bool,
     /// The size of the newest agreed snapshot.
     stored_bytes: u64,
     /// The height of the last snapshot attempt, and the time and the pause of its retry.
@@ -92,6 +105,9 @@ impl DiskBudget {
             segment_bytes,
             level: DiskLevel::Normal,
             waiting: None,
+            turnover: None,
+            was_tight: false,
+            is_shedding: false,
             stored_bytes: snapshot_bytes,
             attempt: Height::ZERO,
             retry_at: Moment::default(),
@@ -118,26 +134,38 @@ impl DiskBudget {
 
         // A state within the capacity always gets the space for a whole snapshot. A larger one shares what there is with
         // the log and the runs, because it could otherwise never be written to.
-        let freed = storage.full_segments * segment + storage.run_bytes;
-        let for_snapshot = storage.snapshot_bytes.min(usable.saturating_add(freed) / 2);
-        let writable_bytes = usable.saturating_sub(for_snapshot);
+        let freeable = storage.full_segments * segment + storage.run_bytes;
+        let for_snapshot = storage.snapshot_bytes.min(usable.saturating_add(freeable) / 2);
+        let Storage { phase, last_attempt, agreed, .. } = *storage;
+        let reading = Reading { phase, last_attempt, agreed, usable, freeable, for_snapshot };
+        self.turnover = Turnover::follow(self.turnover, now, &reading);
+        let Shares { for_snapshot, for_writes: writable_bytes } = match &self.turnover {
+            Some(turnover) => turnover.divide(&reading),
+            None => Shares { for_snapshot, for_writes: usable.saturating_sub(for_snapshot) },
+        };
 
-        let is_tight = usable < 2 * segment + storage.snapshot_bytes + storage.snapshot_bytes / 2;
+        let tight_below = 2 * segment + storage.snapshot_bytes + storage.snapshot_bytes / 2;
+        let is_tight = usable < tight_below;
+        // Without regard to the snapshot that is about to go, a busy replica would write one after another.
+        let leaving_bytes = if self.expects_space(is_tight, phase) { storage.snapshot_bytes } else { 0 };
+        let stays_tight = usable.saturating_add(leaving_bytes) < tight_below || (is_tight && writable_bytes == 0);
         // This call also tracks the snapshot attempts, so it must run even if the disk is not tight.
         let would_help = self.snapshot_would_help(now, storage);
-        let wants_snapshot = would_help && is_tight;
-        let is_writing_snapshot = storage.is_writing_snapshot;
+        let wants_snapshot = would_help && stays_tight;
+        let is_writing_snapshot = storage.is_writing_snapshot();
         let awaits_snapshot = wants_snapshot || is_writing_snapshot;
         self.update_level(now, writable_bytes, unused, awaits_snapshot);
+        let is_low = self.level > DiskLevel::Normal;
+        let is_full = is_low || (writable_bytes == 0 && self.turnover.is_none());
 
         if storage.is_exhausted {
             let for_frames = LogSpace { bytes: [0; 3], is_low: true, wants_snapshot, is_writing_snapshot };
-            return Assessment { writable_bytes: 0, level: DiskLevel::Exhausted, is_tight, wants_snapshot, for_frames };
+            let level = DiskLevel::Exhausted;
+            return Assessment { writable_bytes: 0, level, is_tight, is_full: true, wants_snapshot, for_frames };
         }
 
         // Reads and refused writes go through a Byzantine log, so they get a part of the reserve too. Small frames may
         // start the last segment, because a snapshot frees only full ones.
-        let is_low = self.level > DiskLevel::Normal;
         let too_small_for_segment = free_bytes % segment;
         let for_awaited_snapshot = if awaits_snapshot { for_snapshot } else { 0 };
         let kept = too_small_for_segment.max(for_awaited_snapshot);
@@ -145,7 +173,15 @@ impl DiskBudget {
         let floors = [for_snapshot + RESERVE_SEGMENTS * segment / 2, kept + segment / 2, kept + segment / 4];
         let bytes = floors.map(|floor| if is_low { unused.saturating_sub(floor) } else { writable_bytes });
         let for_frames = LogSpace { bytes, is_low, wants_snapshot, is_writing_snapshot };
-        Assessment { writable_bytes, level: self.level, is_tight, wants_snapshot, for_frames }
+        Assessment { writable_bytes, level: self.level, is_tight, is_full, wants_snapshot, for_frames }
+    }
+
+    /// Returns whether a snapshot is about to leave the disk: after a newer one, or because the disk has become tight.
+    fn expects_space(&mut self, is_tight: bool, phase: Phase) -> bool {
+        let has_become_tight = is_tight && !self.was_tight;
+        self.was_tight = is_tight;
+        self.is_shedding = has_become_tight || (self.is_shedding && phase == Phase::Sweeping);
+        self.is_shedding || self.turnover.is_some()
     }
 
     fn update_level(&mut self, now: Moment, writable_bytes: u64, unused: u64, awaits_snapshot: bool) {
@@ -178,7 +214,7 @@ impl DiskBudget {
             self.retry_at = now.plus(self.retry_pause);
             self.retry_pause = (2 * self.retry_pause).min(RETRY_PAUSE_MAX);
         }
-        if storage.is_writing_snapshot {
+        if storage.is_writing_snapshot() {
             // The peers need time to agree on the snapshot.
             self.retry_at = self.retry_at.max(now.plus(RETRY_PAUSE));
             return false;
@@ -197,37 +233,4 @@ impl DiskBudget {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const STORAGE: Storage = Storage {
-        active_segment: (5, 0),
-        full_segments: 4,
-        has_uncovered_segment: true,
-        queued_bytes: 0,
-        agreed: Height::ZERO,
-        snapshot_bytes: 0,
-        run_bytes: 0,
-        last_attempt: (Height::ZERO, 0),
-        is_writing_snapshot: false,
-        is_exhausted: false,
-    };
-
-    #[test]
-    fn runs_leave_the_space_for_a_whole_snapshot() {
-        let storage = Storage { snapshot_bytes: 30 << 20, full_segments: 15, run_bytes: 15 << 20, ..STORAGE };
-        let disk_free_bytes = (RESERVE_SEGMENTS + 30) << 20;
-        let resources = Resources { disk_free_bytes, active_segment: 5, ..Default::default() };
-        assert_eq!(DiskBudget::new(1 << 20, 0).assess(Moment::default(), &resources, &storage).writable_bytes, 0);
-    }
-
-    #[test]
-    fn disk_is_not_low_while_its_snapshot_is_still_to_start() {
-        let storage = STORAGE;
-        let resources = Resources { disk_free_bytes: RESERVE_SEGMENTS << 20, active_segment: 5, ..Default::default() };
-        let mut budget = DiskBudget::new(1 << 20, 0);
-        let levels =
-            [0, 2 * WAIT_IDLE, WAIT_MAX].map(|at| budget.assess(Moment::from_micros(at), &resources, &storage).level);
-        assert_eq!(levels, [DiskLevel::Normal, DiskLevel::Normal, DiskLevel::Low]);
-    }
-}
+mod tests;
