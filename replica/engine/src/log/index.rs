@@ -203,16 +203,9 @@ impl Drafts {
 #[derive(Debug)]
 pub struct Indexing {
     draft: Draft,
-    source: Source,
-}
-
-/// Where the records are that a draft lacks.
-#[derive(Debug)]
-enum Source {
-    /// It has all of them.
-    None,
-    /// In the segment of this log. The check exists from the first step on.
-    Segment(WalId, Option<SegmentCheck>),
+    /// The log, if the records must first be read from its segment. The check exists from the first step on.
+    unread: Option<WalId>,
+    check: Option<SegmentCheck>,
 }
 
 impl Indexing {
@@ -220,8 +213,8 @@ impl Indexing {
     ///
     /// A failure only leaves the segment without an index. The scrubber reports a damaged one.
     pub(crate) fn step(mut self: Box<Self>, disk: &impl Disk) -> Option<Box<Self>> {
-        let Indexing { draft, source } = &mut *self;
-        if let Source::Segment(id, check) = source {
+        let Indexing { draft, unread, check } = &mut *self;
+        if let Some(id) = unread {
             let check = match check {
                 Some(check) => check,
                 None => check.insert(SegmentCheck::begin(disk, id, draft.segment).ok()?),
@@ -288,8 +281,8 @@ impl Indexer {
         if is_wanted && self.next < full.end {
             let segment = self.next;
             let indexing = match log.drafts.take(segment) {
-                Some(draft) => Indexing { draft, source: Source::None },
-                None => Indexing { draft: Draft::new(segment), source: Source::Segment(log.id(), None) },
+                Some(draft) => Indexing { draft, unread: None, check: None },
+                None => Indexing { draft: Draft::new(segment), unread: Some(log.id()), check: None },
             };
             out.start_job(Job::Index(Box::new(indexing)));
             self.files.insert(segment);

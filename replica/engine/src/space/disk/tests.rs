@@ -1,3 +1,5 @@
+//! Tests of the division of the disk, among them a model of a large state at its quota.
+
 use super::*;
 use crate::space::Written;
 
