@@ -140,6 +140,12 @@ pub enum IdentityError {
     Invalid(#[from] GenesisError),
 }
 
+/// Returns a file of the log or of a snapshot, if the directory has one.
+fn find_data_file(disk: &impl Disk) -> Result<Option<String>, IdentityError> {
+    let files = disk.list().map_err(|source| IdentityError::Disk { action: "look for", source })?;
+    Ok(files.into_iter().find(|file| lockstep_wal::is_segment(file) || is_snapshot_file(file)))
+}
+
 impl Identity {
     /// Loads the identity, or generates one from `random` if the directory is empty. Increments and stores the boot
     /// count.
@@ -148,11 +154,10 @@ impl Identity {
     /// Fails on an I/O error, or if the identity is corrupt, lost or in a newer format. A rejected identity is left
     /// unchanged.
     pub fn start(disk: &impl Disk, random: [u8; 16]) -> Result<Self, IdentityError> {
-        let files = disk.list().map_err(|source| IdentityError::Disk { action: "look for", source })?;
         let mut identity = if let Some(identity) = Self::load(disk)? {
             identity
-        } else if let Some(file) = files.iter().find(|file| lockstep_wal::is_segment(file) || is_snapshot_file(file)) {
-            return Err(IdentityError::Lost { file: file.clone() });
+        } else if let Some(file) = find_data_file(disk)? {
+            return Err(IdentityError::Lost { file });
         } else {
             Identity {
                 replica: ReplicaId::from_bytes(random),

@@ -83,16 +83,15 @@ pub(crate) fn damage_of_transient(disk: &impl Disk, name: &str) -> impl Iterator
 
 /// Loads a file, or its copy if the file is not intact.
 pub fn load(disk: &impl Disk, name: &str) -> io::Result<Sealed> {
-    let files = disk.list()?;
     let mut damaged = Vec::new();
     for file in [name.to_owned(), copy_of(name)] {
-        if !files.contains(&file) {
+        if !disk.has(&file)? {
             continue;
         }
         let bytes = match disk.read(&file) {
             Ok(bytes) => bytes,
             // Treat an unreadable file like a corrupt one if there is a copy to fall back on.
-            Err(_) if file == name && files.contains(&copy_of(name)) => continue,
+            Err(_) if file == name && disk.has(&copy_of(name))? => continue,
             Err(error) => return Err(error),
         };
         match open(bytes.clone()) {
@@ -123,9 +122,8 @@ fn correct_one_bit(damaged: &[u8]) -> Option<Vec<u8>> {
 /// Removes a file and its copy, if they exist. The copy goes first, because a copy on its own looks as if the file had
 /// been lost.
 pub fn remove(disk: &impl Disk, name: &str) -> io::Result<()> {
-    let files = disk.list()?;
     for file in [copy_of(name), name.to_owned()] {
-        if files.contains(&file) {
+        if disk.has(&file)? {
             disk.remove(&file)?;
         }
     }

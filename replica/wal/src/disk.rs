@@ -53,6 +53,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Lists all files. Syncs the directory first, so that every listed file survives a power cut.
     fn list(&self) -> io::Result<Vec<String>>;
 
+    /// Returns whether [`Disk::list`] would name a file. The listing of a large state takes seconds.
+    fn has(&self, name: &str) -> io::Result<bool> {
+        Ok(self.list()?.iter().any(|file| file == name))
+    }
+
     /// Returns the size of a file in bytes.
     fn len(&self, name: &str) -> io::Result<u64>;
 

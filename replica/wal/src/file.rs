@@ -251,6 +251,16 @@ impl Disk for FileDisk {
         Ok(names)
     }
 
+    fn has(&self, name: &str) -> io::Result<bool> {
+        self.sync_dir()?;
+        match fs::symlink_metadata(self.path(name)) {
+            Ok(_) => Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            // The inode may be damaged, in which case the directory still has the name.
+            Err(_) => Ok(self.list()?.iter().any(|file| file == name)),
+        }
+    }
+
     fn len(&self, name: &str) -> io::Result<u64> {
         Ok(self.file(name)?.metadata()?.len())
     }
