@@ -18,8 +18,10 @@ use crate::model::validate::Service;
 
 /// The number of times that a Job starts its command.
 const ATTEMPTS: i32 = 3;
-/// The time after which Kubernetes ends a Job.
+/// The least time after which Kubernetes ends a Job.
 const DEADLINE: Duration = Duration::from_secs(21_600);
+/// The time that a Job gets for each GiB of a large volume. A third of that is state, so this allows 6 MiB a second.
+const SECONDS_PER_GIB: u64 = 60;
 /// The time after which a backup fails if its pod has not started.
 pub const START_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time after which Kubernetes deletes a Job that was left behind.
@@ -94,13 +96,18 @@ pub fn build(service: &Service, name: String, owner: OwnerReference, task: &Task
         spec: Some(JobSpec {
             template,
             backoff_limit: Some(ATTEMPTS - 1),
-            active_deadline_seconds: DEADLINE.as_secs().try_into().ok(),
+            active_deadline_seconds: deadline_seconds(service).try_into().ok(),
             pod_failure_policy: Some(typed(failure_policy)),
             ttl_seconds_after_finished: ttl,
             ..Default::default()
         }),
         status: None,
     }
+}
+
+fn deadline_seconds(service: &Service) -> u64 {
+    let volume_gib = service.size_bytes.bytes().unwrap_or(u64::MAX) >> 30;
+    DEADLINE.as_secs().max(volume_gib * SECONDS_PER_GIB)
 }
 
 /// Reads the progress of `job` from its `pods`, which are sorted by age. `warning` is the newest warning about the
@@ -122,7 +129,11 @@ pub fn progress(job: &Job, pods: &[Pod], warning: Option<&str>, now: &Time) -> P
     let end = holding.find(|condition| matches!(condition.type_.as_str(), "Failed" | "Complete"));
     if let Some(end) = end {
         return Progress::Failed(match (end.reason.as_deref(), error) {
-            (Some("DeadlineExceeded"), _) => format!("the Job did not end within {} hours", DEADLINE.as_secs() / 3600),
+            (Some("DeadlineExceeded"), _) => {
+                let allowed = job.spec.as_ref().and_then(|spec| spec.active_deadline_seconds);
+                let seconds = allowed.map_or(DEADLINE.as_secs(), i64::unsigned_abs);
+                format!("the Job did not end within {} hours", seconds / 3600)
+            }
             (_, Some(error)) => error,
             (_, None) => "the Job has ended, but its pod is gone, so its result is unknown".to_owned(),
         });

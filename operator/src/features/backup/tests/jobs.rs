@@ -9,6 +9,7 @@ use super::*;
 use crate::build::command_pod::typed;
 use crate::cluster::deployment;
 use crate::features::backup::job::{self, Progress};
+use crate::features::backup::task::Task;
 
 fn pod(phase: &str, state: Value) -> Pod {
     let container =
@@ -51,6 +52,18 @@ fn failure_names_its_cause_on_one_line() {
     }
     let late = Progress::Failed("the Job did not end within 6 hours".into());
     assert_eq!(progress(Some("DeadlineExceeded"), &[], None, "14:00"), late);
+}
+
+#[test]
+fn job_of_a_large_volume_gets_more_time() {
+    for (size, hours) in [("1Gi", 6), ("360Gi", 6), ("3Ti", 51)] {
+        let service = service(&yaml("backup: {S3}").replace("size: 1Gi", &format!("size: {size}")));
+        let task = Task::List { store: &service.backup.as_ref().expect("settings").store, service: "" };
+        let mut job = json!(job::build(&service, "job".into(), service.owner.clone(), &task, None));
+        job["status"] = json!({"conditions": [{"type": "Failed", "status": "True", "reason": "DeadlineExceeded"}]});
+        let late = Progress::Failed(format!("the Job did not end within {hours} hours"));
+        assert_eq!(job::progress(&typed(job), &[], None, &at("08:00")), late);
+    }
 }
 
 #[test]
