@@ -13,7 +13,7 @@ use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{DecodeError, planted};
 
 use super::gaps::Gaps;
-use super::lookups::Lookups;
+use super::lookups::{Known, Lookups};
 use super::sorted::Sorted;
 use super::table::{KeyHash, Location, Table};
 use super::value::Value;
@@ -220,9 +220,9 @@ impl Layers {
     pub fn find(&self, key: &[u8]) -> Option<Found<'_>> {
         let hash = KeyHash::of(key);
         let record = match self.lookups.get(key, hash) {
-            Some(known) => known,
-            None => {
-                let record = match self.search(key, hash) {
+            Known::Record(record) => record,
+            Known::Below(skipped) => {
+                let record = match self.search(key, hash, skipped) {
                     Some(Found::Read(record)) => record,
                     Some(unread) => return Some(unread),
                     None => Value::tombstone(key),
@@ -234,8 +234,9 @@ impl Layers {
         if record.is_tombstone() { None } else { Some(Found::Read(record)) }
     }
 
-    /// Returns the newest record of a key, which may be a tombstone, unless a gap hides it.
-    fn search(&self, key: &[u8], hash: KeyHash) -> Option<Found<'_>> {
+    /// Returns the newest record of a key, which may be a tombstone, unless a gap hides it. The `skipped` newest
+    /// layers are known to have none.
+    fn search(&self, key: &[u8], hash: KeyHash, skipped: usize) -> Option<Found<'_>> {
         // Most lookups pass no filter, so the gaps are consulted only above a layer that seems to have the key.
         let mut checked = 0;
         let mut is_hidden = |age: usize| {
@@ -243,7 +244,7 @@ impl Layers {
             checked = age;
             newer.iter().any(|layer| layer.content.gaps.contain(key))
         };
-        for (age, layer) in self.layers.iter().enumerate() {
+        for (age, layer) in self.layers.iter().enumerate().skip(skipped) {
             match &layer.content.records {
                 Sorted::Tree(tree) => {
                     let Some(record) = tree.find(key).1 else { continue };
@@ -269,10 +270,14 @@ impl Layers {
     /// Starts to read the page in which [`Self::find`] will probably find a key.
     pub fn prefetch(&self, key: &[u8]) {
         let hash = KeyHash::of(key);
-        self.contents().find_map(|content| match &content.records {
-            Sorted::Tree(tree) => tree.find(key).1.map(drop),
-            Sorted::Table(table) => table.locate(key, hash).map(|location| location.prefetch()),
-        });
+        let announce = |content: &Content| match &content.records {
+            Sorted::Tree(tree) => tree.find(key).1.is_some(),
+            Sorted::Table(table) => table.locate(key, hash).inspect(Location::prefetch).is_some(),
+        };
+        if let Known::Below(0) = self.lookups.get(key, hash) {
+            let skipped = self.contents().position(announce).unwrap_or(self.layers.len());
+            self.lookups.remember_below(key, hash, skipped);
+        }
     }
 
     pub fn reads_from(&self, file: FileId) -> bool {
@@ -319,6 +324,7 @@ impl Layers {
         let count = self.layers.iter().filter(|layer| is_replaced(layer)).count();
         let generation = if target.level.is_some() { *target.generations.end() } else { BASE };
         self.lacks_base &= target.level.is_some();
+        self.lookups = Lookups::default();
         let content = LayerContent::Ready(content.clone());
         let layer = Layer { generation, level: target.level.map(|level| level + 1), content };
         retired.0.extend(self.layers.splice(first..first + count, [layer]).map(|layer| layer.content));

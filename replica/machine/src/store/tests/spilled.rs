@@ -117,7 +117,13 @@ fn filled(keys: u16) -> Spilling {
 #[test]
 fn no_flipped_bit_and_no_misplaced_file_becomes_a_result() {
     let Spilling { store, memory, volume, .. } = filled(40);
-    let read = || (listed(store.iter()), Vec::from_iter((0..40_u16).map(|it| store.get(&it.to_be_bytes()))));
+    let read = || {
+        // A copy of the layers remembers no lookups.
+        let mut store = store.share();
+        store.entries.layers_mut();
+        let get = |number: u16| store.get(&number.to_be_bytes()).map(|value| value.to_vec());
+        (listed(store.iter()), Vec::from_iter((0..40).map(get)))
+    };
     let (expected, intact) = (read(), memory.files.lock().unwrap().clone());
     for (file, contents) in &intact {
         // No reader needs the kind of a chunk.
