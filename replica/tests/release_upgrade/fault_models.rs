@@ -6,27 +6,29 @@ use lockstep_proof::{AdminPin, SecretKey, Signer};
 use super::*;
 
 /// Starts replicas of the release. Also returns this release's executable.
-fn start(release: &str, count: usize, fault_model: &str) -> (Service, PathBuf) {
+pub fn start(release: &str, count: usize, fault_model: Option<&str>) -> (Service, PathBuf) {
     let mut service = Service::stopped(count);
     let new = service.replicas[0].program.clone();
     for replica in &mut service.replicas {
         replica.program = released(release);
-        replica.option(&format!("--fault-model={fault_model}"));
+        if let Some(fault_model) = fault_model {
+            replica.option(&format!("--fault-model={fault_model}"));
+        }
         replica.start();
     }
     (service, new)
 }
 
-fn options(service: &Service) -> ClientOptions {
+pub fn options(service: &Service) -> ClientOptions {
     ClientOptions::new(service.replicas.iter().map(Replica::client_address)).with_timeout(TIMEOUT)
 }
 
-async fn level(service: &Service) -> Option<FeatureLevel> {
+pub async fn level(service: &Service) -> Option<FeatureLevel> {
     Some(service.replicas[0].status_report().await?.machine?.feature_level)
 }
 
 async fn roll_crash_service_forward_and_back(release: &str) {
-    let (mut service, new) = start(release, 3, "crash");
+    let (mut service, new) = start(release, 3, Some("crash"));
     service.bootstrap().await;
     let client = Client::connect(options(&service)).expect("valid addresses");
     under_load(&client, async |written| {
@@ -67,7 +69,7 @@ async fn bootstrap_signed(service: &mut Service) -> Client {
 /// Checks that the service keeps the level of `release` until its last replica is upgraded, and that the release then
 /// refuses the data with `refusal`.
 async fn roll_byzantine_service_forward(release: &str, old_level: FeatureLevel, refusal: &str) {
-    let ((mut service, new), old) = (start(release, 4, "byzantine"), released(release));
+    let ((mut service, new), old) = (start(release, 4, Some("byzantine")), released(release));
     let client = bootstrap_signed(&mut service).await;
     under_load(&client, async |written| {
         for (index, program) in [(0, &new), (1, &new), (2, &new), (2, &old), (2, &new), (3, &new)] {
@@ -101,7 +103,7 @@ async fn byzantine_service_of_0_1_3_raises_its_level_after_the_last_replica() {
 
 #[tokio::test]
 async fn held_byzantine_service_of_0_1_3_rolls_forward_and_back_under_load() {
-    let (mut service, new) = start("0_1_3", 4, "byzantine");
+    let (mut service, new) = start("0_1_3", 4, Some("byzantine"));
     let client = bootstrap_signed(&mut service).await;
     // As on Kubernetes, the setting is a variable, which the old release ignores.
     for replica in &mut service.replicas {

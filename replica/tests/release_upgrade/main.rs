@@ -7,6 +7,7 @@
 #[path = "../replica/certificates.rs"]
 mod certificates;
 mod fault_models;
+mod large_states;
 #[allow(dead_code, reason = "the other test binary uses the rest of the harness")]
 #[path = "../replica/service.rs"]
 mod service;
