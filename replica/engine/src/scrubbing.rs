@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_consensus::Moment;
-use lockstep_types::Height;
+use lockstep_types::{Digest, Height};
 use lockstep_wal::{Disk, SegmentCheck, segment_file};
 
 use crate::damage::Damage;
@@ -48,6 +48,8 @@ pub(crate) struct Scrubber {
     pause: u64,
     /// The time of the next check. `None` while a check is running.
     next_at: Option<Moment>,
+    /// The digest above which a pass begins with the chunks.
+    chunks_origin: Digest,
     /// The last file that this pass has finished.
     last: Option<CheckTarget>,
     /// The first segment that is left to the next pass. Without this bound, a busy log would keep a pass from ending.
@@ -68,11 +70,12 @@ pub(crate) struct Scrubber {
 
 impl Scrubber {
     /// The first pass starts at once if the start has not verified the whole log.
-    pub fn new(now: Moment, pause: u64, log: &mut Log<impl Disk>) -> Self {
+    pub fn new(now: Moment, pause: u64, chunks_origin: Digest, log: &mut Log<impl Disk>) -> Self {
         let damaged_segments = log.take_damaged_segments();
         Scrubber {
             pause,
             next_at: Some(if log.unread_segments().is_empty() { now.plus(pause) } else { now }),
+            chunks_origin,
             last: None,
             segments_end: 0,
             progress: None,
@@ -120,7 +123,7 @@ impl Scrubber {
         }
 
         // The pass continues after its last file. `u64::MAX` skips the segments, and `None` skips the manifests.
-        let (next_segment, manifests_above, chunks_above) = match self.last {
+        let (next_segment, manifests_above, last_chunk) = match self.last {
             None => (0, Some(Height::ZERO), None),
             Some(CheckTarget::Segment(segment)) => (segment + 1, Some(Height::ZERO), None),
             Some(CheckTarget::Manifest(height)) => (u64::MAX, Some(height), None),
@@ -140,7 +143,7 @@ impl Scrubber {
         {
             return Some(Check::Manifest { file, snapshot: snapshot.clone() });
         }
-        snapshots.catalog().chunk_above(chunks_above).map(Check::Chunk)
+        snapshots.catalog().next_in_round(self.chunks_origin, last_chunk).map(Check::Chunk)
     }
 
     /// Handles the result of a check. Returns confirmed damage to a snapshot, for the snapshot component to record.

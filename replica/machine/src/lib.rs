@@ -73,9 +73,9 @@ mod testing;
 pub mod transaction;
 
 pub use executor::{
-    Applied, AwaitedCode, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Checkpoint, Executor, FailedTimer,
-    INTERVAL_BLOCKS_MAX, INTERVAL_PERCENT, QueryState, REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE, Scratch, SpillOptions,
-    StateReader, Stats, Tables, WarmUp,
+    Applied, AwaitedCode, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Checkpoint, Executor, FailedTimer, INTERVAL_BLOCKS,
+    INTERVAL_PERCENT, QueryState, REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE, Scratch, SpillOptions, StateReader, Stats,
+    Tables, WarmUp, interval_blocks_max,
 };
 pub use export::{Export, ExportedRegisters, PartChain};
 pub use faults::KeyValueWithFaults;

@@ -132,6 +132,7 @@ kinds! {
         SnapshotOffered "catch-up responses with a snapshot",
         SnapshotSkipped "snapshot points skipped",
         SnapshotInstalled "snapshots installed",
+        CheckpointReopened "lost states resumed from their checkpoint",
         SheetsFetched "snapshots installed whose manifest has sheets",
         SnapshotNotInstalled "snapshot installs that failed",
         Diverged "catch-up from a diverged suffix",

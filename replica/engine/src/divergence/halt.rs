@@ -69,7 +69,7 @@ pub(super) struct NoState {
     pub why: String,
     /// The time of the next search for a snapshot to fetch.
     pub fetch_at: Moment,
-    /// The time of the next attempt to load a local snapshot. `None` while one is running.
+    /// The time of the next attempt to load a local snapshot. `None` while one is running or they are suspended.
     pub load_at: Option<Moment>,
     /// Microseconds between two such attempts.
     pub load_pause: u64,

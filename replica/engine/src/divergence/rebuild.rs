@@ -82,7 +82,7 @@ impl Divergence {
         }
 
         match self.halt.as_mut()? {
-            // A local snapshot is being loaded, and the memory may not hold a second state.
+            // A local snapshot or the checkpoint is on its way, and the memory may not hold a second state.
             Halt::NoState(NoState { load_at: None, fetch_at, .. }) if now >= *fetch_at => {
                 *fetch_at = now.plus(FETCH_RETRY);
                 None
@@ -184,6 +184,20 @@ impl Divergence {
         halt.load_at = None;
         halt.last_loaded = Some(manifest.block.height);
         out.start_job(load_job(manifest, snapshots));
+    }
+
+    /// Keeps a replica without a state from loading or fetching a snapshot, because it has a quicker way to one.
+    pub fn suspend_loads(&mut self) {
+        if let Some(Halt::NoState(halt)) = &mut self.halt {
+            halt.load_at = None;
+        }
+    }
+
+    /// Ends that suspension, because the quicker way has failed.
+    pub fn resume_loads(&mut self, now: Moment) {
+        if let Some(Halt::NoState(halt)) = &mut self.halt {
+            halt.load_at = Some(now.plus(LOAD_PAUSE));
+        }
     }
 
     /// Ends the pause between two attempts to load, because a snapshot has become intact.

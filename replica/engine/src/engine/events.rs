@@ -341,14 +341,15 @@ impl<D: Disk> Engine<D> {
                     self.snapshots.record_damage(&error);
                 }
             }
-            JobDone::Verified { damaged, rest } => {
+            JobDone::Verified(damaged) => {
                 if !damaged.is_empty() {
                     self.scrubber.request_snapshots(now);
                 }
-                self.snapshots.on_verified(&damaged, rest);
+                self.snapshots.on_verified(&damaged);
             }
             JobDone::Repairing(repair) => out.start_job(Job::Repair(repair)),
             JobDone::Repaired(outcome) => self.snapshots.on_repaired(now, outcome),
+            JobDone::CheckpointReopened(state) => self.on_checkpoint_reopened(now, state),
             JobDone::ChunkReplaced(digest, result) => {
                 if self.snapshots.on_chunk_replaced(now, digest, result) {
                     self.divergence.on_snapshot_repaired(now);

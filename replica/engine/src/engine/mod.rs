@@ -17,6 +17,7 @@
 //! | `repair` | Fetching, serving and restoring the blocks of a damaged log |
 //! | `backup` | Snapshots and blocks for backups |
 //! | `state` | Actions that span snapshots, divergence and the executor |
+//! | `lost_state` | The way back to a state after one of its files has failed |
 //! | `status` | Status and readiness |
 
 mod backup;
@@ -24,6 +25,7 @@ mod blocks;
 mod events;
 mod execute;
 mod health;
+mod lost_state;
 mod markers;
 mod network;
 mod open_log;
@@ -83,6 +85,7 @@ pub struct Engine<D: Disk> {
     scrubber: Scrubber,
     indexer: Indexer,
     block_repair: BlockRepair,
+    shortcut: lost_state::Shortcut,
     recovery: LogRecovery,
     clock: Clock,
     links: Links,

@@ -17,10 +17,11 @@ use std::sync::Arc;
 use lockstep_consensus::Moment;
 use lockstep_machine::{Executor, MachineError, by_name};
 use lockstep_types::block::HEADER_BYTES_MAX;
-use lockstep_types::{BlockRef, FaultModel, ReplicaId};
+use lockstep_types::{BlockRef, Digest, FaultModel, ReplicaId};
 use lockstep_wal::{Disk, RECORD_OVERHEAD};
 use thiserror::Error;
 
+use super::lost_state::Shortcut;
 use super::open_log::{LogOpener, OpenedLog};
 use super::{Engine, EngineOptions};
 use crate::block_repair::BlockRepair;
@@ -44,6 +45,7 @@ use crate::recovery::LogRecovery;
 use crate::requests::Requests;
 use crate::rollback::{BootReport, RollbackDetector};
 use crate::scrubbing::Scrubber;
+use crate::snapshot_files::manifest::is_chunk;
 use crate::snapshot_files::{MachineSpec, SnapshotError, packs, with_context};
 use crate::snapshots::Snapshots;
 use crate::space::Space;
@@ -132,14 +134,15 @@ impl<D: Disk> Engine<D> {
         let fence = Fence::load(&*disk)?;
         let reserve = options.wal.segment_bytes / SMALL_FILES_DIVISOR;
         let listed = with_context("list", "the data directory", disk.list())?;
-        let files = BTreeSet::from_iter(listed.iter().cloned());
+        // The chunks may be millions, and only the snapshots need their names.
+        let files = BTreeSet::from_iter(listed.iter().filter(|file| !is_chunk(file)).cloned());
         let (volume, packs) = packs::open(&disk, &files, options.spill.sizes, reserve);
         let spill = Some((Arc::clone(&volume), options.spill));
         let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks, spill };
         let mut snapshots =
             Snapshots::open(&*disk, &listed, spec, options.snapshots, reserve, fence, identity.has_log)?;
         let is_fenced = fence.is_some();
-        let (checkpoint, checkpoint_damage) = match checkpoint::open(&*disk, &files, snapshots.spec(), &volume) {
+        let (checkpoint, checkpoint_damage) = match checkpoint::open(&*disk, &files, &snapshots, &volume) {
             // The checkpoint of a fenced replica may hold the very state that a quorum has disagreed with.
             Ok(opened) => (opened.filter(|_| !is_fenced), None),
             Err(damage) => (None, Some(damage)),
@@ -214,7 +217,9 @@ impl<D: Disk> Engine<D> {
 
         let mut out = OutputBuffer::new(model.config().epoch());
         out.report_damage(damage);
-        snapshots.start_verification(loaded_height, &mut out);
+        // Each process reads the chunks from another one on, so that frequent restarts leave none unread.
+        let first_chunk = Digest::of(&identity.boot.to_le_bytes());
+        snapshots.verify_sample(first_chunk, loaded_height, &mut out);
         let divergence = Divergence::new(identity.boot, options.digest_interval, election_timeout, &executor);
         let skipped_sizes = log.block_sizes(snapshots.newest_block().height, executor.applied());
         snapshots.on_blocks_skipped(skipped_sizes, &executor);
@@ -222,9 +227,10 @@ impl<D: Disk> Engine<D> {
         let mut engine = Engine {
             snapshots,
             divergence,
-            scrubber: Scrubber::new(now, options.scrub_pause, &mut log),
+            scrubber: Scrubber::new(now, options.scrub_pause, first_chunk, &mut log),
             indexer: Indexer::new(&files, &log),
             block_repair: BlockRepair::default(),
+            shortcut: Shortcut::default(),
             recovery: LogRecovery::new(is_recovering),
             model,
             boot_report,

@@ -1,8 +1,8 @@
 //! Carries out what the snapshot and divergence components request from each other, from consensus and from the
 //! executor.
 //!
-//! The state is replaced in four situations, all of which are handled here: a peer's snapshot is installed, a suspect
-//! state is rebuilt, a file of a state that has spilled fails, or a replica without a state can read a local snapshot.
+//! The state is replaced here if a peer's snapshot is installed, a suspect state is rebuilt, or a replica without a
+//! state can read a local snapshot. The module `lost_state` handles a file that fails.
 
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use super::Engine;
 use crate::client::Refusal;
 use crate::consensus::ConsensusView;
 use crate::divergence::{Action, LoadPurpose};
+use crate::jobs::Job;
 use crate::model::{Model, Notice};
 use crate::snapshot_files::SnapshotError;
 use crate::snapshot_files::manifest::{Manifest, Snapshot};
@@ -25,8 +26,7 @@ impl<D: Disk> Engine<D> {
     pub(super) fn poll_snapshots(&mut self, now: Moment) {
         let health = self.divergence.health();
 
-        // A state on its way into memory needs the disk more urgently.
-        if !self.spill.is_warming_up() {
+        if !self.is_reading_state_back() {
             self.snapshots.continue_verification(&mut self.out);
         }
         self.snapshots.observe_runs(self.execution.summary());
@@ -68,6 +68,15 @@ impl<D: Disk> Engine<D> {
             self.compact_applied(now, height);
         }
         self.snapshots.report_damage(&mut self.out);
+    }
+
+    /// Returns whether a warm-up or a replay reads the state's files, and needs the disk more urgently than a
+    /// verification does.
+    #[inline]
+    fn is_reading_state_back(&self) -> bool {
+        let is_replaying = self.execution.blocks_to_rebuild().is_some_and(|blocks| blocks > 0);
+        let replays_on_disk = is_replaying && self.execution.summary().has_spilled && self.execution.is_busy();
+        replays_on_disk || self.spill.is_warming_up()
     }
 
     /// Returns whether the replica fetches a snapshot to catch up, and not just to serve it to its peers.
@@ -140,6 +149,7 @@ impl<D: Disk> Engine<D> {
         if let Some(events) = self.spill.volume().take_events() {
             self.on_volume_events(now, events);
         }
+        self.poll_lost_state(now);
         let situation = Situation {
             consensus: &self.model,
             is_disk_tight: self.snapshots.is_disk_tight(),
@@ -177,26 +187,6 @@ impl<D: Disk> Engine<D> {
             if is_needed {
                 self.give_up_state(now, &error);
             }
-        }
-    }
-
-    /// Continues without a state, as after a start without a readable snapshot. The replica then fetches the chunks
-    /// that are damaged, if any, and replays its log.
-    pub(super) fn give_up_state(&mut self, now: Moment, cause: &SnapshotError) {
-        if cause.damaged_chunk().is_some() {
-            self.snapshots.verify_again(&mut self.out);
-        }
-        if !self.divergence.is_halted() {
-            // The state was correct, and watchers must not see it go back while it is rebuilt.
-            self.execution.keep_view();
-        }
-        self.execution.replace(now, self.snapshots.spec().initial_state());
-        let action = self.divergence.on_state_lost(now, self.model.log_base(), cause.to_string());
-        self.perform(now, Some(action));
-        self.out.report_rebuilt(self.execution.applied());
-        if self.divergence.may_start_over() {
-            self.step_applied(now);
-            self.restart_comparison(now);
         }
     }
 
@@ -250,7 +240,7 @@ impl<D: Disk> Engine<D> {
             }
             Action::FetchSnapshot => self.snapshots.fetch_agreed(&self.model),
             Action::ResetState(executor) => {
-                self.execution.replace(now, *executor);
+                self.set_state(now, *executor);
                 self.out.report_rebuilt(self.execution.applied());
                 self.step_applied(now);
             }
@@ -307,14 +297,19 @@ impl<D: Disk> Engine<D> {
             }
             (Some(LoadPurpose::Restore), Ok(executor)) => {
                 if self.snapshots.mark_readable(manifest) {
-                    self.replace_state(now, *executor);
-                    self.out.report_rebuilt(height);
-                    self.step_applied(now);
-                    self.restart_comparison(now);
+                    self.restore_state(now, *executor);
                 }
             }
             (Some(LoadPurpose::Restore), Err(_)) | (None, _) => {}
         }
+    }
+
+    /// Gives a replica without a state one from its own disk.
+    pub(super) fn restore_state(&mut self, now: Moment, executor: Executor) {
+        self.replace_state(now, executor);
+        self.out.report_rebuilt(self.execution.applied());
+        self.step_applied(now);
+        self.restart_comparison(now);
     }
 
     /// Handles the end of a manifest-only fetch, which lets a fenced replica compact its log.
@@ -329,10 +324,16 @@ impl<D: Disk> Engine<D> {
     /// Replaces the state with that of a snapshot. The blocks that it covers are not executed here, so their outcomes
     /// are unknown.
     fn replace_state(&mut self, now: Moment, executor: Executor) {
-        self.execution.replace(now, executor);
+        self.set_state(now, executor);
         if let Some(requests) = self.model.requests() {
             requests.on_outcomes_lost(self.execution.applied(), &mut self.out);
         }
+    }
+
+    /// Puts a state in the place of the current one. A job frees that, which takes seconds for a large state.
+    pub(super) fn set_state(&mut self, now: Moment, executor: Executor) {
+        let previous = self.execution.replace(now, executor);
+        self.out.start_job(Job::Discard(previous));
     }
 
     /// Changes a stored value without executing a request, as a flipped bit in memory would. This is for tests of
@@ -344,7 +345,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Restarts digest comparison from a replaced state, which may end a halt.
-    fn restart_comparison(&mut self, now: Moment) {
+    pub(super) fn restart_comparison(&mut self, now: Moment) {
         let action = self.divergence.on_state_replaced(now, self.execution.summary(), &mut self.out);
         self.perform(now, action);
     }

@@ -419,9 +419,9 @@ impl Execution {
         }
     }
 
-    /// Replaces the state with that of a snapshot or of the genesis.
-    pub fn replace(&mut self, now: Moment, executor: Executor) {
-        assert!(!self.is_busy(), "the state was replaced while a task was running");
+    /// Replaces the state with that of a snapshot, a checkpoint or the genesis. Returns the previous one.
+    pub fn replace(&mut self, now: Moment, executor: Executor) -> Box<Executor> {
+        let previous = self.executor.take().expect("the state is not replaced while a task is running");
         self.replaced = self.replaced.max(self.applied());
         self.summary = Summary::of(&executor);
         self.is_dirty = true;
@@ -432,6 +432,7 @@ impl Execution {
         for reading in &mut self.readings {
             reading.is_stale = true;
         }
+        previous
     }
 
     /// Returns a new view for the host, if the machine's status or outbox may have changed since the last one.
@@ -459,7 +460,9 @@ impl Execution {
     /// Later results queue up behind it, except for round reservations, on which the log depends.
     pub fn admit_job(&mut self, done: JobDone) -> Option<JobDone> {
         let must_wait = match done {
-            JobDone::Installed(..) | JobDone::Loaded(..) | JobDone::BaseStored(..) => self.is_busy(),
+            JobDone::Installed(..) | JobDone::Loaded(..) | JobDone::CheckpointReopened(_) | JobDone::BaseStored(..) => {
+                self.is_busy()
+            }
             JobDone::RoundsReserved(_) => false,
             _ => !self.held_jobs.is_empty(),
         };

@@ -32,7 +32,7 @@ use crate::log::reservation::{self, Rounds};
 use crate::parallel::join;
 use crate::rollback::lost_blocks::file::LostBlocksFile;
 use crate::rollback::{lost_blocks, origin};
-use crate::snapshot_files::manifest::{Chunk, Manifest, Snapshot};
+use crate::snapshot_files::manifest::{Manifest, Snapshot};
 use crate::snapshot_files::{
     Loading, MachineSpec, SnapshotError, disk_remedy, load, packs, read_chunk, with_context, write_chunks,
     write_manifest,
@@ -81,6 +81,8 @@ pub enum Job {
     RemovePacks(Vec<u64>),
     /// Writes the checkpoint, or removes it if `None`.
     UpdateCheckpoint(Option<Box<CheckpointWrite>>),
+    /// Opens the checkpoint for a replica that has lost its state.
+    ReopenCheckpoint(Box<MachineSpec>),
     /// Performs one step of writing the index of a log segment.
     Index(Box<Indexing>),
     /// Removes the indexes of these log segments.
@@ -91,13 +93,8 @@ pub enum Job {
     StoreBase(Box<Manifest>),
     /// Reads a file, or a part of it, for the scrubber.
     Check(WalId, Box<Check>),
-    /// Reads chunks that startup did not load.
-    Verify {
-        /// The chunks to read in this job.
-        chunks: Vec<Digest>,
-        /// The chunks for later jobs.
-        rest: Vec<Chunk>,
-    },
+    /// Reads these chunks, to find the damaged ones.
+    Verify(Vec<Digest>),
     /// Performs one step of repairing damaged chunks.
     Repair(Box<ChunkRepair>),
     /// Writes a peer's copy in the place of a damaged chunk.
@@ -172,19 +169,16 @@ pub enum JobDone {
     PacksRemoved(Vec<u64>, Result<(), FileError>),
     /// The result of writing or removing the checkpoint, with the one that is now on the disk.
     CheckpointUpdated(Result<Option<Checkpoint>, FileError>),
+    /// The state of the checkpoint, unless that cannot be read.
+    CheckpointReopened(Option<Box<Executor>>),
     /// The result of loading a local snapshot.
     Loaded(Box<Manifest>, Result<Box<Executor>, SnapshotError>),
     /// The result of writing a manifest as the log base.
     BaseStored(Arc<Snapshot>, Result<(), SnapshotError>),
     /// The result of a scrubbing step.
     Checked(CheckTarget, Result<Checked, CheckFailure>),
-    /// The result of a verification step.
-    Verified {
-        /// One error for each damaged chunk.
-        damaged: Vec<SnapshotError>,
-        /// The chunks that have not been read yet.
-        rest: Vec<Chunk>,
-    },
+    /// One error for each chunk that a verification step has found damaged.
+    Verified(Vec<SnapshotError>),
     /// A repair has more steps.
     Repairing(Box<ChunkRepair>),
     /// A repair has ended.
@@ -254,6 +248,7 @@ impl Job {
                 Some(write) => write.run(disk).map_err(failed_to("write", checkpoint::FILE)),
                 None => checkpoint::remove(disk).map(|()| None).map_err(failed_to("remove", checkpoint::FILE)),
             }),
+            Job::ReopenCheckpoint(spec) => JobDone::CheckpointReopened(checkpoint::reopen(disk, &spec).map(Box::new)),
             Job::Index(indexing) => JobDone::Indexed(indexing.step(disk)),
             Job::RemoveIndexes(segments) => {
                 index::remove(disk, &segments);
@@ -268,7 +263,7 @@ impl Job {
                 JobDone::BaseStored(Snapshot::new(*manifest), stored)
             }
             Job::Check(id, check) => JobDone::Checked(check.target(), check.run(disk, &id)),
-            Job::Verify { chunks, rest } => JobDone::Verified { damaged: verify(disk, &chunks), rest },
+            Job::Verify(chunks) => JobDone::Verified(verify(disk, &chunks)),
             Job::Repair(repair) => repair.step(disk),
             Job::ReplaceChunk { digest, bytes, reserve } => {
                 JobDone::ChunkReplaced(digest, write_chunks(disk, &[(digest, bytes)], reserve))

@@ -51,12 +51,15 @@ impl ChunkRepair {
             return JobDone::Repairing(self);
         }
 
+        if self.damaged.is_empty() {
+            return JobDone::Repaired(self.outcome);
+        }
         // The repair ends after the last chunk of the state, and also if there is no state or it cannot be read.
         let Ok(Some(bytes)) = try_reading(|| self.state.as_mut()?.next()) else {
             return JobDone::Repaired(self.outcome);
         };
         let digest = Chunk::of(&bytes).digest;
-        if self.damaged.contains(&digest) {
+        if self.damaged.remove(&digest) {
             match write_chunks(disk, &[(digest, bytes)], self.reserve) {
                 Ok(()) => self.outcome.repaired.insert(digest),
                 Err(_) => self.outcome.unwritten.insert(digest),

@@ -104,7 +104,11 @@ fn scan(disk: &impl Disk, retained: Retained) -> Result<Swept, SnapshotError> {
     let candidates = listed.into_iter().filter(|file| is_snapshot_file(file) && !manifests.contains(file));
     let (mut unused_manifests, mut rest): (Vec<String>, Vec<String>) =
         candidates.partition(|file| is_manifest(file) || is_base_manifest(file));
+    // A transfer looks for each chunk only when it gets there, and the snapshot that had it may be gone by then.
+    let chunks = rest.iter().filter_map(|file| chunk_digest(file));
+    let reusable = Vec::from_iter(chunks.filter(|chunk| fetching.contains(chunk)));
     rest.retain(|file| !chunk_digest(file).is_some_and(is_retained));
+    loose.extend(reusable);
 
     // The newest goes first. Otherwise a crash could leave one without agreement as the log's base.
     unused_manifests.sort_by_key(|file| std::cmp::Reverse(height_of(file)));
@@ -174,7 +178,7 @@ mod tests {
             }
             step = Sweep::Remove(swept.rest);
         }
-        assert_eq!((jobs, loose), (4, BTreeSet::from([Digest::of(&part(2))])));
+        assert_eq!((jobs, loose), (4, BTreeSet::from([1, 2].map(|index| Digest::of(&part(index))))));
         let left = (0..3).map(|index| chunk_file(Digest::of(&part(index))));
         assert_eq!(
             names(&disk),

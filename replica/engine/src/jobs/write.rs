@@ -1,15 +1,15 @@
 //! Writes a snapshot. A job usually encodes one chunk, and new chunks go to the disk in groups that share their syncs.
 //!
-//! A state that has layers skips the chunks that two snapshots already share, many in each job. It is up to the
-//! scrubber to find their damage. A chunk of only one snapshot is read once more: the new snapshot retires the older
-//! one and its log, which are the last way to rebuild that chunk without a peer.
+//! A state that has layers skips its unchanged chunks, many in each job. It is up to the scrubber to find their damage.
+//! The exception is a chunk that an older snapshot and the log could still rebuild. It is read once more, because the
+//! new snapshot retires those, and with them the last way to repair that chunk without a peer.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_machine::{Chunks, KeptChunk, Rebase, try_reading};
-use lockstep_types::{BlockRef, Digest};
+use lockstep_types::{BlockRef, Digest, Height};
 use lockstep_wal::Disk;
 
 use super::JobDone;
@@ -42,6 +42,8 @@ pub struct SnapshotWrite {
     rebase: Option<Rebase>,
     /// Snapshots on the disk whose chunks can be reused.
     existing: Vec<Arc<Snapshot>>,
+    /// The height up to which the log is compacted.
+    log_base: Height,
     /// The chunks of `existing` that cannot be reused.
     damaged: BTreeSet<Digest>,
     /// Whether each chunk is read before it is reused, and the errors of those reads.
@@ -66,6 +68,7 @@ impl SnapshotWrite {
         manifest: Manifest,
         chunks: Chunks,
         existing: Vec<Arc<Snapshot>>,
+        log_base: Height,
         damaged: BTreeSet<Digest>,
         reserve: u64,
     ) -> Self {
@@ -76,6 +79,7 @@ impl SnapshotWrite {
             chunks,
             rebase,
             existing,
+            log_base,
             damaged,
             verifies: false,
             found_damaged: Vec::new(),
@@ -143,7 +147,7 @@ impl SnapshotWrite {
             let Some(kept) = try_reading(|| self.skip_unchanged())? else { break };
             let digest = kept.digest();
             let bytes = self.existing.iter().find_map(|snapshot| snapshot.chunk_bytes(digest));
-            self.list(Chunk { digest, bytes: bytes.expect("two snapshots have the chunk") })?;
+            self.list(Chunk { digest, bytes: bytes.expect("a snapshot has the chunk") })?;
             if kept.was_compared {
                 break;
             }
@@ -159,8 +163,13 @@ impl SnapshotWrite {
     /// Returns the next chunk if it is unchanged, and intact on the disk as far as is known.
     fn skip_unchanged(&mut self) -> Option<KeptChunk> {
         let rebase = self.rebase.as_mut()?;
-        let is_shared = |digest| self.existing.iter().filter(|snapshot| snapshot.has(digest)).count() >= 2;
-        let is_reusable = |digest| is_shared(digest) && !self.damaged.contains(&digest);
+        let is_settled = |digest| {
+            let mut holders = self.existing.iter().filter(|snapshot| snapshot.has(digest));
+            let Some(oldest) = holders.next() else { return false };
+            // Either the log before the chunk is gone, or a later snapshot has read it again.
+            oldest.height() <= self.log_base || holders.next().is_some()
+        };
+        let is_reusable = |digest| is_settled(digest) && !self.damaged.contains(&digest);
         let kept = self.chunks.skip_unchanged(is_reusable)?;
         rebase.keep(&kept);
         Some(kept)

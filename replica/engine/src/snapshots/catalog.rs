@@ -261,14 +261,31 @@ impl Catalog {
         Some((entry.file_name(), &entry.snapshot))
     }
 
+    /// The chunk after `last` in a round through the intact chunks of all snapshots. The round follows their digests
+    /// upward from `origin`, continues with the lowest one, and ends at `origin`.
+    pub fn next_in_round(&self, origin: Digest, last: Option<Digest>) -> Option<Digest> {
+        let higher = self.chunk_above(last.or(Some(origin)));
+        let has_wrapped = last.is_some_and(|last| last <= origin);
+        if !has_wrapped && higher.is_some() {
+            return higher;
+        }
+        let next = if has_wrapped { higher } else { self.chunk_above(None) };
+        next.filter(|chunk| *chunk <= origin)
+    }
+
     /// The intact chunk with the lowest digest above `last`, among the chunks of all snapshots.
-    pub fn chunk_above(&self, last: Option<Digest>) -> Option<Digest> {
+    fn chunk_above(&self, last: Option<Digest>) -> Option<Digest> {
         let next = |snapshot: &Arc<Snapshot>| snapshot.chunks_after(last).find(|chunk| self.has_intact_chunk(*chunk));
         self.with_chunks().filter_map(next).min()
     }
 
+    /// The size of a chunk that belongs to a snapshot in the catalog.
+    pub(super) fn chunk_bytes(&self, chunk: Digest) -> Option<u32> {
+        self.with_chunks().find_map(|snapshot| snapshot.chunk_bytes(chunk))
+    }
+
     /// Returns whether the chunk belongs to a snapshot in the catalog.
-    pub(super) fn uses_chunk(&self, chunk: Digest) -> bool {
+    pub fn uses_chunk(&self, chunk: Digest) -> bool {
         self.with_chunks().any(|snapshot| snapshot.has(chunk))
     }
 
@@ -278,8 +295,16 @@ impl Catalog {
     }
 
     /// The chunks that may belong to a snapshot whose manifest is lost.
-    pub(super) fn unlisted_chunks(&self) -> impl Iterator<Item = Digest> {
-        self.loose.iter().copied().filter(|chunk| !self.unreplaced.is_empty() && !self.uses_chunk(*chunk))
+    pub(super) fn unlisted_chunks(&self) -> Vec<Digest> {
+        if self.unreplaced.is_empty() {
+            return Vec::new();
+        }
+        self.loose.iter().copied().filter(|chunk| !self.uses_chunk(*chunk)).collect()
+    }
+
+    /// Returns whether the chunk is loose. Until the first sweep, that holds for all that the start has found.
+    pub fn has_loose_chunk(&self, chunk: Digest) -> bool {
+        self.loose.contains(&chunk)
     }
 
     /// Returns whether the chunk is on the disk and not known to be damaged.
@@ -565,7 +590,11 @@ impl Catalog {
         self.damaged.extend(&self.loose);
     }
 
-    pub(super) fn add_loose(&mut self, chunks: impl IntoIterator<Item = Digest>) {
+    pub(super) fn add_loose(&mut self, mut chunks: BTreeSet<Digest>) {
+        // A start and a sweep may bring millions, so the smaller set goes into the larger one.
+        if chunks.len() > self.loose.len() {
+            std::mem::swap(&mut chunks, &mut self.loose);
+        }
         self.loose.extend(chunks);
     }
 

@@ -67,7 +67,7 @@ impl Snapshots {
         // A replica that rebuilds its state has yet to write the data of the later ones.
         let heights = self.catalog.retention_floor()..=state.applied;
         let mut retained = self.catalog.agreed().filter(|snapshot| heights.contains(&snapshot.height()));
-        retained.any(|snapshot| self.schedule.is_mostly_garbage(snapshot.manifest.bytes(), state.into()))
+        retained.any(|snapshot| self.schedule.is_mostly_garbage(snapshot.bytes, state.into()))
     }
 
     /// Returns whether a snapshot would be due by now if extra ones had not restarted the interval.
@@ -126,7 +126,8 @@ impl Snapshots {
         let existing = self.catalog.with_chunks().cloned().collect();
         let damaged = self.catalog.damaged_chunks();
         let chunks = state.chunks(self.spec.chunk_sizes);
-        let mut write = SnapshotWrite::new(manifest, chunks, existing, damaged.clone(), self.reserve);
+        let log_base = chain.base().height;
+        let mut write = SnapshotWrite::new(manifest, chunks, existing, log_base, damaged.clone(), self.reserve);
         if requested {
             write.verify_reused_chunks();
         }
@@ -302,7 +303,7 @@ impl Snapshots {
         let is_installing = self.fetcher.is_installing();
         match (result, self.fetcher.transfer_mut()) {
             (Ok(()), transfer) => {
-                self.catalog.add_loose(chunks.iter().copied());
+                self.catalog.add_loose(chunks.iter().copied().collect());
                 for chunk in chunks {
                     self.catalog.mark_chunk_repaired(*chunk);
                 }

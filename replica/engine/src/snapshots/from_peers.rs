@@ -102,6 +102,11 @@ impl Snapshots {
         self.catalog.has_damaged_chunk() && !self.chunks.search.has_failed()
     }
 
+    /// Returns whether all peers have been asked for this damaged chunk in vain.
+    pub fn has_failed_to_fetch(&self, chunk: Digest) -> bool {
+        self.chunks.search.has_failed_for(chunk)
+    }
+
     /// Returns whether the snapshots have damage that no peer's copy repairs. New snapshots then replace them.
     pub fn has_lasting_damage(&self) -> bool {
         self.catalog.has_lost_manifest() || (self.catalog.has_damaged_chunk() && self.chunks.search.has_failed())

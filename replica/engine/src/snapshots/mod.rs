@@ -28,6 +28,7 @@
 //! | `fetcher`, `transfer` | Fetching a snapshot, and retrying after a failure |
 //! | `base_fetch` | Fetching only a manifest, so that a fenced replica can compact its log |
 //! | `from_peers` | Fetching single chunks that are damaged, and snapshots in the place of lost blocks |
+//! | `verification` | Reading the chunks after a start or a failed read |
 //! | `repairer` | Scheduling the repair of chunks that no peer has |
 //! | `pins` | The snapshots that backups are reading |
 //! | `holds` | The blocks that archivers still need |
@@ -52,6 +53,7 @@ mod server;
 mod startup;
 mod sweeper;
 mod transfer;
+mod verification;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -65,7 +67,6 @@ pub(crate) use startup::read_all_manifests;
 
 use crate::consensus::{ConsensusView, CrashConsensus};
 use crate::damage::Damage;
-use crate::snapshot_files::manifest::Chunk;
 use crate::snapshot_files::manifest::Manifest;
 use crate::snapshot_files::{MachineSpec, SnapshotError};
 use crate::space::Phase;
@@ -85,11 +86,14 @@ use schedule::Schedule;
 pub use schedule::scaled_interval;
 use server::Server;
 use sweeper::Sweeper;
+use verification::Verification;
 use writer::Writer;
 
 /// The maximum number of snapshots on the disk. More than two accumulate while no quorum agrees on the newer ones, or
 /// while peers fetch the older ones.
 const KEPT_MAX: usize = 4;
+/// The most chunks that the consensus thread looks up in the catalog at a time. That takes a few milliseconds.
+const LOOKUPS_PER_POLL: usize = 4096;
 
 /// The configuration of snapshot transfers and log retention.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -197,10 +201,7 @@ pub(crate) struct Snapshots {
 
     /// The inventory at startup. If it was lost, this is empty, or `None` if a manifest may be lost too.
     listed_at_start: Option<BTreeSet<String>>,
-    /// Whether startup is still verifying the chunks that it has not read.
-    is_verifying: bool,
-    /// The chunks that wait for the next job of that verification.
-    unverified: Option<Vec<Chunk>>,
+    verification: Option<Verification>,
     last_error: Option<String>,
     /// Damage that has not been reported to the host yet.
     unreported: Vec<Damage>,
@@ -226,11 +227,6 @@ impl Snapshots {
     /// Returns whether the snapshot that is being fetched will replace the state at `applied`, because it is newer.
     pub fn is_fetching_above(&self, applied: Height) -> bool {
         self.fetcher.transfer().is_some_and(|transfer| transfer.snapshot().block.height > applied)
-    }
-
-    /// Returns whether chunks that may be damaged are still being read.
-    pub fn is_verifying(&self) -> bool {
-        self.is_verifying
     }
 
     pub fn is_writing(&self) -> bool {
@@ -337,7 +333,7 @@ impl Snapshots {
     /// Removes the chunks that only a state was still reading.
     pub fn on_released(&mut self, files: &[FileId]) {
         let is_unused_chunk = |file: &FileId| matches!(file, FileId::Chunk(chunk) if !self.catalog.uses_chunk(*chunk));
-        if files.iter().any(is_unused_chunk) {
+        if files.len() > LOOKUPS_PER_POLL || files.iter().any(is_unused_chunk) {
             self.sweeper.request();
         }
     }

@@ -170,7 +170,8 @@ impl Snapshots {
     /// Whatever has damaged this replica may have hit the peers too, which announce a snapshot until they notice. The
     /// local pieces may then be the last intact ones. They stay until a whole snapshot has arrived, or space is short.
     fn may_give_up_pieces(&self, health: StateHealth, log_base: Height) -> bool {
-        let may_have_damage = self.is_verifying || self.catalog.has_damaged_chunk() || self.catalog.has_lost_manifest();
+        let may_have_damage =
+            self.is_verifying() || self.catalog.has_damaged_chunk() || self.catalog.has_lost_manifest();
         // The last chunk of a local snapshot has been repaired, and the state is about to be loaded from it.
         let awaits_load = health.has_no_state && self.catalog.offer(log_base).is_some();
         let needs_pieces = may_have_damage || awaits_load;
@@ -197,6 +198,9 @@ impl Snapshots {
     }
 
     fn advance_transfer(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut OutputBuffer) {
+        if let Some(transfer) = self.fetcher.transfer_mut() {
+            transfer.look_ahead(|chunk| self.catalog.has_intact_chunk(chunk));
+        }
         while let Some(step) = self.fetcher.next_step(now, || consensus.leader(now)) {
             match step {
                 TransferStep::Request(peer, digest) => out.send(peer, PeerMessage::FetchChunk { digest }),
@@ -286,7 +290,8 @@ impl Snapshots {
             return None;
         }
         // If the snapshots turn out to be damaged, the log is the only way back to a state.
-        if self.is_verifying && !self.catalog.is_disk_tight() {
+        let can_keep_log = !self.catalog.is_disk_tight() && !self.schedule.exceeds_memory(log.blocks());
+        if self.is_verifying() && can_keep_log {
             return None;
         }
         if self.is_log_too_long(log) {

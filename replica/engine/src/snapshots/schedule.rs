@@ -11,7 +11,7 @@
 //! leave them out of step after an upgrade. The default value of `everyBytes` selects this, because the API server
 //! stores a default as if the user had written it.
 
-use lockstep_machine::{INTERVAL_BLOCKS_MAX, INTERVAL_PERCENT, STEPS_PER_LOG_BYTE};
+use lockstep_machine::{INTERVAL_BLOCKS, INTERVAL_PERCENT, STEPS_PER_LOG_BYTE, interval_blocks_max};
 
 use crate::execution::Summary;
 
@@ -158,7 +158,12 @@ impl Schedule {
 
     /// Returns whether a log of this size and number of blocks is too long to be retained for a follower.
     pub fn exceeds_retention(&self, retain_bytes: u64, log_bytes: u64, blocks: u64) -> bool {
-        log_bytes > self.retention(retain_bytes) || blocks > self.retained_blocks_max
+        log_bytes > self.retention(retain_bytes) || self.exceeds_memory(blocks)
+    }
+
+    /// Returns whether a log with this number of blocks takes too much memory.
+    pub fn exceeds_memory(&self, blocks: u64) -> bool {
+        blocks > self.retained_blocks_max
     }
 
     /// Returns the log to retain for a follower. It must last for a transfer, so it grows from where a state is large.
@@ -229,7 +234,10 @@ impl Schedule {
         if self.progress.log_bytes >= interval * percent / 100 {
             return true;
         }
-        if has_layers && self.progress.blocks >= INTERVAL_BLOCKS_MAX * percent / 100 {
+        // A quota that an administrator has set may exceed what the memory allows.
+        let fitting_blocks = INTERVAL_BLOCKS.max(self.retained_blocks_max / INTERVALS_ON_DISK);
+        let blocks_max = interval_blocks_max(snapshot_bytes).min(fitting_blocks);
+        if has_layers && self.progress.blocks >= blocks_max * percent / 100 {
             return true;
         }
 
@@ -373,8 +381,22 @@ mod tests {
             schedule.skip(std::iter::repeat_n(500, blocks as usize), 10_000 * MIB, 0);
             schedule.take_due(Sizes { snapshot_bytes: 10_000 * MIB, run_bytes })
         };
-        let max = INTERVAL_BLOCKS_MAX;
+        let max = INTERVAL_BLOCKS;
         assert_eq!([is_due(max - 1, Some(0)), is_due(max, Some(0)), is_due(max, None)], [false, true, false]);
+    }
+
+    #[test]
+    fn huge_state_gets_as_many_blocks_as_its_size_and_the_memory_allow() {
+        let snapshot_bytes = 64 << 30;
+        let is_due = |blocks: u64, memory_bytes| {
+            let mut schedule = Schedule::new(LARGE.base, 64 * MIB);
+            schedule.set_memory_bytes(Some(memory_bytes));
+            schedule.skip(std::iter::repeat_n(500, blocks as usize), snapshot_bytes, 0);
+            schedule.take_due(Sizes { snapshot_bytes, run_bytes: Some(0) })
+        };
+        let max = 4 * INTERVAL_BLOCKS;
+        assert_eq!([is_due(max - 1, 2 << 30), is_due(max, 2 << 30)], [false, true]);
+        assert_eq!([is_due(max / 4 - 1, 256 * MIB), is_due(max / 4, 256 * MIB)], [false, true]);
     }
 
     #[test]

@@ -115,7 +115,7 @@ impl Server {
         {
             // Manifests are served from memory, so a damaged manifest file does not matter.
             let manifest = catalog.manifest_piece(digest).cloned();
-            let listed_size = catalog.with_chunks().find_map(|snapshot| snapshot.chunk_bytes(digest));
+            let listed_size = catalog.chunk_bytes(digest);
             let known_size = manifest.as_ref().map(|bytes| bytes.len() as u64).or(listed_size.map(u64::from));
             if known_size.is_none() {
                 if !catalog.has_intact_chunk(digest) {

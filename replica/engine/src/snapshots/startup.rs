@@ -1,8 +1,4 @@
-//! Finds the snapshots on the disk at startup, loads the newest usable one, and verifies the others.
-//!
-//! The other snapshots are verified in the background right after startup. They are the fallback, and new snapshots
-//! reuse their chunks. Leaving them to the scrubber is not enough, because a replica that restarts often never
-//! completes a scrubbing pass.
+//! Finds the snapshots on the disk at startup, and loads the newest usable one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,16 +12,11 @@ use super::catalog::Condition;
 use super::schedule::Schedule;
 use super::{SnapshotOptions, Snapshots};
 use crate::fence::Fence;
-use crate::jobs::Job;
 use crate::key;
 use crate::log::{BaseKind, Bases, reservation};
-use crate::output::OutputBuffer;
 use crate::parallel::join;
-use crate::snapshot_files::manifest::{self, Chunk, Manifest, Snapshot};
+use crate::snapshot_files::manifest::{self, Manifest, Snapshot};
 use crate::snapshot_files::{Loading, MachineSpec, SnapshotError, agreed, inventory, with_context};
-
-/// The bytes after which a verification job ends. The limit bounds the delay for other jobs.
-const VERIFY_BYTES_PER_JOB: u64 = 1 << 20;
 
 impl Snapshots {
     /// Reads the manifests among the `files` of the disk.
@@ -70,12 +61,11 @@ impl Snapshots {
             pins: Vec::new(),
             holds: super::Holds::default(),
             listed_at_start: None,
-            is_verifying: false,
-            unverified: None,
+            verification: None,
             last_error: None,
             unreported: Vec::new(),
         };
-        snapshots.catalog.add_loose(files.iter().filter_map(|file| manifest::chunk_digest(file)));
+        snapshots.catalog.add_loose(files.iter().filter_map(|file| manifest::chunk_digest(file)).collect());
         let agreements = match agreed::load(disk) {
             Ok(_) if lockstep_types::planted!("agreement-forgotten") => None,
             Ok(listed) => Some(listed),
@@ -274,66 +264,6 @@ impl Snapshots {
     /// Explains why no snapshot yields a state that the log continues from.
     pub fn why_no_state(&self) -> String {
         self.last_error.clone().unwrap_or_else(|| "the log was compacted while the replica was fenced".to_owned())
-    }
-
-    /// Starts to verify the chunks that startup did not read. `loaded` is the height of a snapshot that it has read.
-    pub fn start_verification(&mut self, loaded: Option<Height>, out: &mut OutputBuffer) {
-        let loaded = self.catalog.with_chunks().find(|snapshot| Some(snapshot.height()) == loaded);
-        let was_read =
-            |chunk| self.catalog.damaged_chunks().contains(&chunk) || loaded.is_some_and(|loaded| loaded.has(chunk));
-        let all = self.catalog.with_chunks().flat_map(|snapshot| &snapshot.manifest.chunks);
-        let mut unread: BTreeSet<Chunk> = all.filter(|chunk| !was_read(chunk.digest)).copied().collect();
-        // A fetch of their snapshot reuses these chunks, and would need one attempt for each that is damaged.
-        let assumed_bytes = VERIFY_BYTES_PER_JOB as u32 / 4;
-        unread.extend(self.catalog.unlisted_chunks().map(|digest| Chunk { digest, bytes: assumed_bytes }));
-        self.verify_next(unread.into_iter().collect(), out);
-    }
-
-    /// Verifies all chunks again, because one has cost the replica its state. Damage often comes in clusters, and each
-    /// attempt to load a snapshot would find only the first.
-    pub fn verify_again(&mut self, out: &mut OutputBuffer) {
-        if !self.is_verifying {
-            self.start_verification(None, out);
-        }
-    }
-
-    /// Handles the result of a verification job.
-    pub fn on_verified(&mut self, damaged: &[SnapshotError], rest: Vec<Chunk>) {
-        for error in damaged {
-            if error.damaged_chunk().is_some_and(|chunk| self.catalog.keeps_chunk(chunk)) {
-                self.record_damage(error);
-            } else if let Some(damage) = error.damage() {
-                // The snapshot has been dropped, so there is nothing to repair. The disk has still lost data.
-                self.unreported.push(damage);
-            }
-        }
-        self.unverified = Some(rest);
-    }
-
-    /// Starts the next verification job, if the last one has ended.
-    #[inline]
-    pub fn continue_verification(&mut self, out: &mut OutputBuffer) {
-        if let Some(rest) = self.unverified.take() {
-            self.verify_next(rest, out);
-        }
-    }
-
-    /// Starts a job for the next chunks that are still in use. Jobs run in order, so no sweep removes them first.
-    fn verify_next(&mut self, mut rest: Vec<Chunk>, out: &mut OutputBuffer) {
-        let mut chunks = Vec::new();
-        let mut bytes = 0;
-        while bytes < VERIFY_BYTES_PER_JOB
-            && let Some(chunk) = rest.pop()
-        {
-            if self.catalog.keeps_chunk(chunk.digest) {
-                bytes += u64::from(chunk.bytes);
-                chunks.push(chunk.digest);
-            }
-        }
-        self.is_verifying = !chunks.is_empty();
-        if self.is_verifying {
-            out.start_job(Job::Verify { chunks, rest });
-        }
     }
 }
 

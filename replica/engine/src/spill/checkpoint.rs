@@ -7,14 +7,15 @@
 //!
 //! Nothing depends on a checkpoint. The log is compacted only for snapshots, so a start can always do without it. It
 //! must only never bring back a state that the replica has doubted: it is removed at a halt, ignored while there is a
-//! fence, and removed before the fence is.
+//! fence, and removed before the fence is. A state that is only lost to a damaged chunk is not in doubt, and its
+//! checkpoint is [kept](Checkpoints::keep_for_repair).
 
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
 use lockstep_consensus::Moment;
-use lockstep_machine::{Checkpoint, ChunkSizes, Executor, Replacement, Restoring, Retired, Volume};
+use lockstep_machine::{Checkpoint, ChunkSizes, Executor, FileId, Replacement, Restoring, Retired, Volume};
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{BlockRef, Height, planted};
 use lockstep_wal::Disk;
@@ -28,6 +29,7 @@ use crate::output::{NEVER, OutputBuffer};
 use crate::sealed;
 use crate::snapshot_files::MachineSpec;
 use crate::snapshot_files::packs::file_name;
+use crate::snapshots::Snapshots;
 
 /// The name of the file in the data directory.
 pub const FILE: &str = "checkpoint";
@@ -68,31 +70,45 @@ pub(crate) fn remove(disk: &impl Disk) -> io::Result<()> {
     sealed::remove(disk, FILE)
 }
 
-/// Returns the state of the checkpoint and its block, if all its files are among `files`. The caller must check that
-/// the log has the block.
+/// Returns the state of the checkpoint and its block, if all its files exist. `files` are those that are no chunks.
+/// The caller must check that the log has the block.
 ///
 /// # Errors
 /// The file is damaged.
 pub(crate) fn open(
     disk: &impl Disk,
     files: &BTreeSet<String>,
-    spec: &MachineSpec,
+    snapshots: &Snapshots,
     volume: &Arc<Volume>,
 ) -> Result<Option<(BlockRef, Executor)>, Damage> {
     if !files.contains(FILE) {
         return Ok(None);
     }
+    let Some((block, state)) = read(disk, snapshots.spec(), volume)? else { return Ok(None) };
+
+    let exists = |file| match file {
+        FileId::Chunk(chunk) => snapshots.catalog().has_loose_chunk(chunk),
+        FileId::Pack(_) => files.contains(&file_name(file)),
+    };
+    if !volume.files_in_use().into_iter().all(exists) {
+        return Ok(None);
+    }
+    Ok(Some((block, state)))
+}
+
+/// Returns the state of the checkpoint that this process has written or opened, and whose files it has kept.
+pub(crate) fn reopen(disk: &impl Disk, spec: &MachineSpec) -> Option<Executor> {
+    let (volume, _) = spec.spill.as_ref()?;
+    let (_, state) = read(disk, spec, volume).ok()??;
+    Some(state)
+}
+
+fn read(disk: &impl Disk, spec: &MachineSpec, volume: &Arc<Volume>) -> Result<Option<(BlockRef, Executor)>, Damage> {
     let mut reader = Reader::new(sealed::read(disk, FILE)?.into());
     let restoring = Restoring::with_machine(&spec.genesis, Arc::clone(&spec.machine), spec.chunk_sizes);
     let block = read_reference(&mut reader);
     let state = Executor::open_checkpoint(restoring, reader, volume);
-    let (Ok(block), Some(state)) = (block, state) else { return Ok(None) };
-
-    let has_all_files = volume.files_in_use().into_iter().all(|file| files.contains(&file_name(file)));
-    if !has_all_files {
-        return Ok(None);
-    }
-    Ok(Some((block, state)))
+    Ok(block.ok().zip(state))
 }
 
 /// Decides when to write and to remove the checkpoint.
@@ -111,6 +127,8 @@ pub(crate) struct Checkpoints {
     sealed_busy_time: u64,
     /// Whether the state has dropped files since the last checkpoint, which only that one keeps in use.
     is_outdated: bool,
+    /// Whether the file stays although its state is lost.
+    is_kept: bool,
     pub was_opened: bool,
 }
 
@@ -142,12 +160,33 @@ impl Checkpoints {
             sealed_height: opened.map_or(Height::ZERO, Executor::applied),
             sealed_busy_time: 0,
             is_outdated: false,
+            is_kept: false,
             was_opened: opened.is_some(),
         }
     }
 
     pub fn deadline(&self) -> Moment {
         if let File::Unwanted(at) = self.file { at } else { NEVER }
+    }
+
+    /// Keeps the checkpoint of a state that is about to be lost, until [`Self::release`]. Returns false if it has none.
+    pub fn keep_for_repair(&mut self, state: &Executor) -> bool {
+        self.is_kept = match &self.file {
+            File::Stored(stored) | File::Changing(Some(stored)) => stored.lineage == state.lineage(),
+            File::Absent | File::Changing(None) | File::Unwanted(_) => false,
+        };
+        self.is_kept
+    }
+
+    /// Stops keeping the checkpoint. `reopened` is the state that has come from it, if the replica continues with that.
+    pub fn release(&mut self, reopened: Option<&Executor>) {
+        self.is_kept = false;
+        if let Some(state) = reopened
+            && let File::Stored(stored) = &mut self.file
+        {
+            // The file stays valid, so a second damaged chunk costs no more than the first.
+            stored.lineage = state.lineage();
+        }
     }
 
     /// Returns whether the state should be sealed for the sake of a checkpoint.
@@ -232,6 +271,7 @@ impl Checkpoints {
         let must_go = match &self.file {
             File::Changing(_) => return,
             File::Absent => false,
+            File::Stored(_) if self.is_kept => false,
             // The next one may need the very space that this one keeps.
             File::Stored(stored) => !is_valid(stored.lineage) || (is_disk_tight && self.is_outdated),
             File::Unwanted(at) => now >= *at,

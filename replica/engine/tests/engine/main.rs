@@ -18,6 +18,7 @@ mod format_v1;
 mod format_v4;
 mod forwarding;
 mod group;
+mod huge;
 mod identity;
 mod lagging_peer;
 mod leadership;

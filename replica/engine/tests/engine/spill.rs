@@ -103,6 +103,46 @@ fn replica_fetches_only_the_chunk_that_it_cannot_read() {
     );
 }
 
+/// Returns a service whose first keys are only in the base, and the chunks that have those keys.
+fn with_settled_base() -> (Group, Vec<String>) {
+    let mut group = filled(3);
+    let leader = group.leader().expect("there is a leader");
+    (0..80).for_each(|_| group.put(leader, "last".into(), 256));
+    group.until_quiescent();
+    group.run_for_ms(100);
+    let manifest = group.manifests(leader).pop().expect("a snapshot");
+    (group, manifest.chunks[1..4].iter().map(|chunk| chunk_file(chunk.digest)).collect())
+}
+
+#[test]
+fn another_damaged_chunk_on_each_replica_costs_no_load_of_a_snapshot() {
+    let (mut group, chunks) = with_settled_base();
+    (1..=3).zip(&chunks).for_each(|(replica, chunk)| flip_bits(&group, replica, chunk));
+    for replica in 1..=3 {
+        assert!(read_all(&mut group, replica) > 0);
+        let status = group.status(replica);
+        assert_eq!((status.divergences.rebuilds, status.snapshots.counters.installed), (1, 0));
+    }
+    assert_eq!(group.loads, 0);
+    fill(&mut group);
+    assert_eq!(group.status(1).digest, group.status(2).digest);
+}
+
+#[test]
+fn chunk_that_fails_again_after_its_repair_costs_the_checkpoint() {
+    let (mut group, chunks) = with_settled_base();
+    let follower = group.follower();
+    for loads in 0..2 {
+        flip_bits(&group, follower, &chunks[0]);
+        assert!(read_all(&mut group, follower) > 0);
+        assert_eq!(group.loads, loads);
+        // These writes seal the state, which makes it forget its latest lookups.
+        let leader = group.leader().expect("there is a leader");
+        (0..2).for_each(|_| group.put(leader, "last".into(), 1000));
+        group.run_for_ms(100);
+    }
+}
+
 #[test]
 fn replica_that_loses_its_state_to_a_chunk_looks_for_all_damaged_ones() {
     let mut group = filled(3);
@@ -295,6 +335,24 @@ fn snapshots_with_stable_chunks_read_only_what_has_changed() {
     let agreed = group.status(leader).snapshots.agreed;
     group.until("the follower has it too", |group| group.status(follower).snapshots.agreed == agreed);
     assert_eq!(read_all(&mut group, follower), 0);
+}
+
+#[test]
+fn snapshot_on_a_tight_disk_reads_only_what_has_changed() {
+    let (mut group, leader) = with_many_chunks();
+    measure_disks(&mut group, 1..=3);
+    reads_of_snapshot(&mut group, leader);
+
+    // The disk has room for the writes, but not for an older snapshot.
+    let disk_free_bytes = 4 * group.options.wal.segment_bytes;
+    let tight = Resources { disk_free_bytes, active_segment: u64::MAX, ..Resources::default() };
+    group.deliver(leader, Event::Measured(tight));
+    group.until("one snapshot is left", |group| group.manifests(leader).len() == 1);
+    for _ in 0..2 {
+        let reads = reads_of_snapshot(&mut group, leader);
+        let chunks = group.manifests(leader).last().unwrap().chunks.len() as u64;
+        assert!(reads < chunks / 4, "{reads} reads for {chunks} chunks");
+    }
 }
 
 fn delete(group: &mut Group, number: usize) -> Answer {

@@ -64,10 +64,20 @@ pub const STEPS_PER_LOG_BYTE: u64 = 128;
 /// The log between two snapshots of a large state, in percent of its size. More would lengthen a replay, and less would
 /// raise the disk writes.
 pub const INTERVAL_PERCENT: u64 = 70;
-/// The blocks between two snapshots of a state with layers. Each block in the log takes about 100 bytes of memory.
-pub const INTERVAL_BLOCKS_MAX: u64 = 1 << 18;
+/// The blocks between two snapshots of a state of up to 16 GiB. Each block in the log takes about 100 bytes of memory.
+pub const INTERVAL_BLOCKS: u64 = 1 << 18;
+/// The size of a larger state that allows one more block. It bounds what a snapshot writes for each block.
+const SNAPSHOT_BYTES_PER_BLOCK: u64 = 64 << 10;
 /// The maximum number of timers that fire in one block.
 pub const TIMERS_PER_BLOCK: usize = 1024;
+
+/// Returns the most blocks between two snapshots of a state with layers.
+///
+/// One scattered write changes a whole chunk, so a fixed number would make each block of a huge state cost that much. A
+/// state has at most 32 times the memory, so the blocks of two intervals take at most a tenth of it.
+pub fn interval_blocks_max(snapshot_bytes: u64) -> u64 {
+    INTERVAL_BLOCKS.max(snapshot_bytes / SNAPSHOT_BYTES_PER_BLOCK)
+}
 
 /// The replicated state as of one height. A clone is independent of the original.
 ///
@@ -476,7 +486,7 @@ impl Executor {
         let stretch = if is_stretched { interval / base_interval } else { 1 };
         let work_bytes = steps / STEPS_PER_LOG_BYTE * stretch;
         // Even empty blocks take memory, so each counts for enough to bound their number in a stretched interval.
-        let counted_bytes_min = if is_stretched { interval / INTERVAL_BLOCKS_MAX } else { 0 };
+        let counted_bytes_min = if is_stretched { interval / self.stretched_blocks_max() } else { 0 };
         let counted_bytes = counted_bytes_min.max(block_bytes + work_bytes);
 
         let since_point = self.since_point.saturating_add(counted_bytes);
@@ -484,6 +494,13 @@ impl Executor {
         let is_point = is_requested || since_point >= interval;
         self.since_point = if is_point { 0 } else { since_point };
         is_point
+    }
+
+    fn stretched_blocks_max(&self) -> u64 {
+        if self.system.level() < FeatureLevel::SHEETS {
+            return INTERVAL_BLOCKS;
+        }
+        interval_blocks_max(self.stores().iter().map(|store| store.encoded_bytes()).sum())
     }
 
     /// Returns the bytes of blocks between two snapshot points.

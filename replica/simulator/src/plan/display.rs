@@ -65,6 +65,9 @@ impl fmt::Display for Plan {
         if self.spills {
             write!(f, "; states spill to the disk")?;
         }
+        if let Some(time) = self.format_change {
+            write!(f, "; snapshots change their format after {time}")?;
+        }
         if self.break_transfer > 0 {
             write!(f, "; {} % of snapshot chunks interrupt their transfer", self.break_transfer)?;
         }

@@ -73,6 +73,8 @@ pub struct Plan {
     pub chunks: ChunkSizes,
     /// Whether the replicas have too little memory for their states.
     pub spills: bool,
+    /// The time from which the replicas measure their disks, which lets the leader change the format of snapshots.
+    pub format_change: Option<Micros>,
     /// The number of blocks that are served and applied at a time.
     pub portions: BatchLimits,
     /// The interval between two messages with execution digests.
@@ -437,6 +439,7 @@ impl Plan {
             },
             // A draw of its own would give every seed another run.
             spills: Random::new(random.clone().number()).percent(35),
+            format_change: None,
             chunks: random.pick(&[
                 ChunkSizes::default(),
                 ChunkSizes { cut: 1_000, max: 4_000 },

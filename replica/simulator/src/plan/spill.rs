@@ -1,11 +1,27 @@
-//! The memory of the replicas' states.
+//! The memory of the replicas' states, and the format of their snapshots.
 
-use lockstep_machine::{SpillOptions, VolumeSizes};
+use lockstep_machine::{ChunkSizes, SpillOptions, VolumeSizes};
 
-use super::Plan;
+use super::{Plan, Scenario};
 use crate::random::Random;
 
+/// Separates this generator from the others of a seed.
+const SALT: u64 = 0x7368_6565;
+
 impl Plan {
+    /// Lets half of the key-value services that spill move to the newest format of snapshots during the faults. They
+    /// get enough keys, and small enough chunks, for a manifest with sheets.
+    pub fn with_format_change(mut self, seed: u64) -> Self {
+        let mut random = Random::new(seed ^ SALT);
+        let is_plain = matches!(self.scenario, Scenario::Chaos | Scenario::Short) && self.machine.is_none();
+        if is_plain && self.spills && random.percent(50) {
+            self.format_change = Some(random.between(0, self.chaos / 2));
+            self.chunks = ChunkSizes { cut: 50, max: 150 };
+            self.clients.keys = random.pick(&[16, 48]);
+        }
+        self
+    }
+
     /// Returns the options of a process that starts. If states spill in this run, each process has tiny sizes of its
     /// own, and some keep their state in memory. All must still agree on every digest and every snapshot.
     pub(crate) fn draw_spill(&self, random: &mut Random) -> SpillOptions {

@@ -198,7 +198,7 @@ impl World {
     pub fn new(seed: u64, scenario: Scenario, without: &[String], lines: Lines) -> Self {
         let mut random = Random::new(seed);
         let drawn = Plan::draw(scenario, &mut random);
-        let plan = drawn.with_machine(seed).with_network(seed).without(without).calmed();
+        let plan = drawn.with_machine(seed).with_network(seed).with_format_change(seed).without(without).calmed();
         let count = plan.replicas;
         let service = ServiceId::from_bytes(random.bytes());
         let ids: Vec<ReplicaId> = (0..count).map(|_| ReplicaId::from_bytes(random.bytes())).collect();
@@ -307,6 +307,9 @@ impl World {
             }
         }
         self.after(1, Event::Monitor);
+        if let Some(time) = self.plan.format_change {
+            self.after(time, Event::Workload(machine::WorkloadEvent::MeasureAll));
+        }
         self.start_workload();
         self.start_watchers();
         if self.plan.quorum_damage && self.random.percent(50) {
@@ -429,6 +432,7 @@ impl World {
                 if let JobDone::Installed(snapshot, _) = &*done {
                     self.count_if(snapshot.manifest.sheet_chunks.is_some(), Kind::SheetsFetched);
                 }
+                self.count_if(matches!(*done, JobDone::CheckpointReopened(Some(_))), Kind::CheckpointReopened);
                 self.handle(replica, EngineEvent::Job(*done))?;
                 self.next_job(replica);
                 Ok(())

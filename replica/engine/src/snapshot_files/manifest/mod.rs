@@ -5,11 +5,9 @@
 //! manifest. The module `sheets` has that encoding, and `lockstep-machine` defines the contents of the chunks.
 
 mod sheets;
+mod snapshot;
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU32;
-use std::ops::Bound;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_types::codec::Reader;
@@ -19,6 +17,7 @@ use crate::sealed;
 
 pub(crate) use sheets::Listing;
 pub use sheets::PartialManifest;
+pub use snapshot::Snapshot;
 
 const MANIFEST_PREFIX: &str = "snapshot-";
 const BASE_PREFIX: &str = "beginning-";
@@ -118,57 +117,6 @@ impl Manifest {
     }
 }
 
-/// A manifest with its digest and an index of its chunks. Background jobs build it, so that lookups on the consensus
-/// thread are cheap.
-#[derive(Debug)]
-pub struct Snapshot {
-    /// The manifest.
-    pub manifest: Manifest,
-    /// The identifier of the snapshot.
-    pub reference: SnapshotRef,
-    /// The root and the sheets of the manifest.
-    pieces: BTreeMap<Digest, Bytes>,
-    /// The size of each chunk.
-    sizes: BTreeMap<Digest, u32>,
-}
-
-impl Snapshot {
-    /// Indexes a manifest. This encodes it and sorts its chunks.
-    pub fn new(manifest: Manifest) -> Arc<Self> {
-        let sizes = manifest.chunks.iter().map(|chunk| (chunk.digest, chunk.bytes)).collect();
-        let pieces = Vec::from_iter(manifest.pieces().into_iter().map(|piece| (Digest::of(&piece), piece)));
-        let (root, _) = pieces[0];
-        let reference = SnapshotRef { block: manifest.block, manifest: root };
-        Arc::new(Snapshot { manifest, reference, pieces: pieces.into_iter().collect(), sizes })
-    }
-
-    /// Returns the root or the sheet of the manifest that has this digest.
-    pub fn manifest_piece(&self, digest: Digest) -> Option<&Bytes> {
-        self.pieces.get(&digest)
-    }
-
-    /// Returns the height of the last block that the snapshot covers.
-    pub fn height(&self) -> Height {
-        self.manifest.block.height
-    }
-
-    /// Returns whether the chunk is part of the snapshot.
-    pub fn has(&self, chunk: Digest) -> bool {
-        self.sizes.contains_key(&chunk)
-    }
-
-    /// Returns the digests of the chunks above `last`, in ascending order.
-    pub fn chunks_after(&self, last: Option<Digest>) -> impl Iterator<Item = Digest> + '_ {
-        let above = last.map_or(Bound::Unbounded, Bound::Excluded);
-        self.sizes.range((above, Bound::Unbounded)).map(|(chunk, _)| *chunk)
-    }
-
-    /// Returns the size of a chunk, if it is part of the snapshot.
-    pub fn chunk_bytes(&self, chunk: Digest) -> Option<u32> {
-        self.sizes.get(&chunk).copied()
-    }
-}
-
 /// Returns the name of a chunk's file.
 pub fn chunk_file(digest: Digest) -> String {
     format!("{CHUNK_PREFIX}{}", digest.to_hex())
@@ -177,6 +125,11 @@ pub fn chunk_file(digest: Digest) -> String {
 /// Returns the digest in the name of a chunk file, or `None` for any other file.
 pub fn chunk_digest(file: &str) -> Option<Digest> {
     Digest::from_hex(file.strip_prefix(CHUNK_PREFIX)?)
+}
+
+/// Returns whether the file is named like a chunk.
+pub fn is_chunk(file: &str) -> bool {
+    file.starts_with(CHUNK_PREFIX)
 }
 
 /// Returns whether the file is a manifest that is stored without chunks, only as the log base.
@@ -197,7 +150,7 @@ pub(crate) fn height_of(file: &str) -> Option<Height> {
 
 /// Returns whether the file is a manifest or a chunk.
 pub fn is_snapshot_file(file: &str) -> bool {
-    is_manifest(file) || is_base_manifest(file) || file.starts_with(CHUNK_PREFIX)
+    is_manifest(file) || is_base_manifest(file) || is_chunk(file)
 }
 
 #[cfg(test)]

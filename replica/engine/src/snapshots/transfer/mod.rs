@@ -15,12 +15,16 @@
 //!
 //! A transfer performs no I/O. Its owner sends the requests and starts the jobs.
 
+mod missing;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_consensus::Moment;
 use lockstep_types::{Digest, ServiceId, Slot, SnapshotRef};
+
+use missing::Missing;
 
 use super::manifest_fetch::{Fetched, ManifestFetch};
 use crate::output::NEVER;
@@ -60,39 +64,6 @@ pub(super) struct Transfer {
     /// Whether a peer has been dropped because of that timeout.
     had_timeout: bool,
     stage: Stage,
-}
-
-/// The chunks that have not been requested yet.
-#[derive(Debug)]
-struct Missing {
-    /// The first position in the manifest of each chunk, missing or not.
-    positions: BTreeMap<Digest, usize>,
-    /// The missing chunks by that position, which is the order of the requests.
-    queue: BTreeMap<usize, Digest>,
-}
-
-impl Missing {
-    fn new(chunks: &[Chunk], is_on_disk: impl Fn(Digest) -> bool) -> Self {
-        // A chunk can occur more than once. In reverse order, its first position is the one that the map keeps.
-        let in_reverse = chunks.iter().enumerate().rev();
-        let positions: BTreeMap<Digest, usize> = in_reverse.map(|(position, chunk)| (chunk.digest, position)).collect();
-        let absent = positions.iter().filter(|(chunk, _)| !is_on_disk(**chunk));
-        let queue = absent.map(|(chunk, position)| (*position, *chunk)).collect();
-        Missing { positions, queue }
-    }
-
-    fn contains(&self, chunk: &Digest) -> bool {
-        self.positions.get(chunk).is_some_and(|position| self.queue.contains_key(position))
-    }
-
-    fn remove(&mut self, chunk: &Digest) -> bool {
-        let Some(position) = self.positions.get(chunk) else { return false };
-        self.queue.remove(position).is_some()
-    }
-
-    fn extend(&mut self, chunks: impl Iterator<Item = Digest>) {
-        self.queue.extend(chunks.map(|chunk| (self.positions[&chunk], chunk)));
-    }
 }
 
 #[derive(Debug)]
@@ -157,11 +128,7 @@ impl Transfer {
     pub fn progress(&self) -> (usize, usize) {
         match &self.stage {
             Stage::Manifest { .. } => (0, 0),
-            Stage::Chunks { missing, requested, arrived, storing, .. } => {
-                let total = missing.positions.len();
-                let in_memory = requested.len() + arrived.len() + storing.len();
-                (total - missing.queue.len() - in_memory, total)
-            }
+            Stage::Chunks { manifest, missing, .. } => (missing.stored(), manifest.chunks.len()),
         }
     }
 
@@ -170,8 +137,13 @@ impl Transfer {
         self.had_timeout
     }
 
-    /// The time at which the next peer times out.
+    /// The time at which the next peer times out, or a past one if [`Self::look_ahead`] has work.
     pub fn deadline(&self) -> Moment {
+        if let Stage::Chunks { manifest, missing, .. } = &self.stage
+            && missing.is_running_short(&manifest.chunks)
+        {
+            return Moment::default();
+        }
         self.outstanding().map(|request| self.timeout_at(request)).min().unwrap_or(NEVER)
     }
 
@@ -218,7 +190,7 @@ impl Transfer {
             Stage::Manifest { requested, .. } => *requested = requested.filter(|(other, _)| *other != peer),
             Stage::Chunks { requested, missing, .. } => {
                 let unanswered = requested.extract_if(.., |_, (other, _)| *other == peer);
-                missing.extend(unanswered.map(|(digest, _)| digest));
+                missing.requeue(unanswered.map(|(digest, _)| digest));
             }
         }
     }
@@ -236,7 +208,7 @@ impl Transfer {
     ) {
         let wanted = match &self.stage {
             Stage::Manifest { fetch, .. } => digest == fetch.wanted(),
-            Stage::Chunks { requested, missing, .. } => requested.contains_key(&digest) || missing.contains(&digest),
+            Stage::Chunks { requested, missing, .. } => requested.contains_key(&digest) || missing.is_queued(&digest),
         };
         if !wanted {
             return;
@@ -268,7 +240,7 @@ impl Transfer {
                 // A chunk that was not requested, or has timed out, has no memory reserved for it.
                 let has_room = requested.len() + arrived.len() + storing.len() < CHUNKS_IN_MEMORY;
                 let was_requested = requested.remove(&digest).is_some();
-                if was_requested || (has_room && missing.remove(&digest)) {
+                if was_requested || (has_room && missing.dequeue(&digest)) {
                     arrived.push((digest, bytes));
                 }
             }
@@ -278,32 +250,39 @@ impl Transfer {
     /// Moves on to the chunks of the snapshot's manifest. `is_on_disk` tells which of them need not be fetched.
     pub fn on_manifest(&mut self, manifest: Manifest, is_on_disk: impl Fn(Digest) -> bool) {
         self.stage = Stage::Chunks {
-            missing: Missing::new(&manifest.chunks, is_on_disk),
+            missing: Missing::default(),
             manifest: Arc::new(manifest),
             requested: BTreeMap::new(),
             arrived: Vec::new(),
             storing: BTreeSet::new(),
         };
+        self.look_ahead(is_on_disk);
+    }
+
+    /// Finds the next chunks to fetch, if few are queued.
+    pub fn look_ahead(&mut self, is_on_disk: impl Fn(Digest) -> bool) {
+        if let Stage::Chunks { manifest, missing, .. } = &mut self.stage {
+            missing.look_ahead(&manifest.chunks, is_on_disk);
+        }
     }
 
     /// Records that chunks have been written.
     pub fn on_stored(&mut self, chunks: &[Digest]) {
-        match &mut self.stage {
-            Stage::Manifest { .. } => {}
-            Stage::Chunks { storing, .. } => storing.retain(|chunk| !chunks.contains(chunk)),
+        let Stage::Chunks { missing, storing, .. } = &mut self.stage else { return };
+        // The job may be that of an earlier attempt, and this one may have requested the same chunks.
+        for chunk in chunks {
+            if storing.remove(chunk) {
+                missing.on_stored(chunk);
+            }
         }
     }
 
-    /// Returns how many of the first of these chunks the next write can load.
+    /// Returns how many of the first of these chunks the next write can load. They are the end of the manifest.
     pub fn loadable(&self, chunks: &[Chunk]) -> usize {
-        let Stage::Chunks { missing, requested, arrived, storing, .. } = &self.stage else { return 0 };
-        let is_pending = |chunk: &Digest| {
-            missing.contains(chunk)
-                || requested.contains_key(chunk)
-                || storing.contains(chunk)
-                || arrived.iter().any(|(other, _)| other == chunk)
-        };
-        chunks.iter().take(LOADED_CHUNKS).take_while(|chunk| !is_pending(&chunk.digest)).count()
+        let Stage::Chunks { manifest, missing, .. } = &self.stage else { return 0 };
+        let first_position = manifest.chunks.len() - chunks.len();
+        let candidates = (first_position..).zip(chunks).take(LOADED_CHUNKS);
+        candidates.take_while(|(position, chunk)| missing.is_stored(*position, chunk)).count()
     }
 
     /// Drops the peers whose requests have timed out.
@@ -327,32 +306,32 @@ impl Transfer {
                 *requested = Some((*peer, now));
                 Some(TransferStep::Request(*peer, fetch.wanted()))
             }
-            Stage::Chunks { missing, requested, arrived, storing, .. } => {
+            Stage::Chunks { manifest, missing, requested, arrived, storing } => {
                 if storing.is_empty() && !arrived.is_empty() {
                     let group: Vec<_> = arrived.drain(..arrived.len().min(GROUP_CHUNKS)).collect();
                     storing.extend(group.iter().map(|(digest, _)| *digest));
                     return Some(TransferStep::Store(group));
                 }
 
-                let in_memory = requested.len() + arrived.len() + storing.len();
-                if missing.queue.is_empty() {
-                    return if in_memory == 0 { Some(TransferStep::Install) } else { None };
+                if missing.stored() == manifest.chunks.len() {
+                    return Some(TransferStep::Install);
                 }
+                let next = missing.first_queued()?;
 
                 // Without a source, ask the peers that lack other parts of the snapshot, for one chunk at a time.
                 if self.peers.is_empty() {
                     if !requested.is_empty() || !arrived.is_empty() {
                         return None;
                     }
-                    let (_, &next) = missing.queue.first_key_value()?;
                     let may_have_it = self.partial.iter().find(|(_, refused)| !refused.contains(&next));
                     // The next attempt reuses what has been written.
                     let Some((peer, _)) = may_have_it else { return Some(TransferStep::Fail) };
-                    missing.remove(&next);
+                    missing.dequeue(&next);
                     requested.insert(next, (*peer, now));
                     return Some(TransferStep::Request(*peer, next));
                 }
 
+                let in_memory = requested.len() + arrived.len() + storing.len();
                 if in_memory >= CHUNKS_IN_MEMORY {
                     return None;
                 }
@@ -363,11 +342,11 @@ impl Transfer {
                 };
                 let turn = self.peers.iter().position(has_capacity)?;
                 let peer = self.peers[turn];
-                let (_, digest) = missing.queue.pop_first()?;
+                missing.dequeue(&next);
                 // The peer moves to the back, so that the sources take turns.
                 self.peers.rotate_left(turn + 1);
-                requested.insert(digest, (peer, now));
-                Some(TransferStep::Request(peer, digest))
+                requested.insert(next, (peer, now));
+                Some(TransferStep::Request(peer, next))
             }
         }
     }

@@ -4,6 +4,7 @@ use lockstep_types::{BlockRef, Height, LogTime, View};
 
 use super::*;
 use crate::snapshot_files::manifest::tests::configuration;
+use crate::snapshots::LOOKUPS_PER_POLL;
 
 const SECOND: u64 = 1_000_000;
 const LEADER: u32 = 2;
@@ -124,6 +125,41 @@ fn resumed_transfer_requests_only_missing_chunks() {
     let absent = Chunk::of(&part(3)).digest;
     transfer.on_reply(at(1), slot(1), manifest.reference().manifest, Some(manifest.encode()), |chunk| chunk != absent);
     assert_eq!(requests(&mut transfer, at(1)), [(slot(1), absent)]);
+}
+
+#[test]
+fn long_manifest_is_examined_a_part_at_a_time() {
+    let manifest = manifest(3 * LOOKUPS_PER_POLL);
+    let last = manifest.chunks.last().unwrap().digest;
+    let lookups = std::cell::Cell::new(0);
+    let is_on_disk = |chunk| {
+        lookups.set(lookups.get() + 1);
+        chunk != last
+    };
+    let mut transfer = Transfer::new(manifest.reference(), SERVICE, [slot(1)], SECOND);
+    transfer.on_manifest(manifest.clone(), is_on_disk);
+    for _ in 0..2 {
+        assert_eq!(lookups.take(), LOOKUPS_PER_POLL);
+        assert!(transfer.next(at(1), None).is_none() && transfer.deadline() <= at(1));
+        assert_eq!(transfer.loadable(&manifest.chunks[2 * LOOKUPS_PER_POLL..]), 0);
+        transfer.look_ahead(is_on_disk);
+    }
+    assert_eq!(requests(&mut transfer, at(1)), [(slot(1), last)]);
+    reply(&mut transfer, at(1), (slot(1), last));
+    requests(&mut transfer, at(1));
+    assert_eq!(transfer.next(at(1), None), Some(TransferStep::Install));
+}
+
+#[test]
+fn chunk_that_occurs_twice_is_fetched_once() {
+    let mut manifest = manifest(2);
+    manifest.chunks.push(manifest.chunks[0]);
+    let mut transfer = with_manifest(&manifest, &[1]);
+    let requested = requests(&mut transfer, at(1));
+    assert_eq!(requested.len(), 2);
+    requested.into_iter().for_each(|request| reply(&mut transfer, at(1), request));
+    requests(&mut transfer, at(1));
+    assert_eq!(transfer.next(at(1), None), Some(TransferStep::Install));
 }
 
 /// Returns a transfer that has received its manifest from the first of `peers`.

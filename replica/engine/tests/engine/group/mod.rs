@@ -10,6 +10,7 @@ pub mod volume;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use lockstep_consensus::{Moment, Reject, RoleName};
@@ -25,7 +26,7 @@ use lockstep_types::{
 };
 use lockstep_wal::{FileDisk, Prepared, Writer};
 use tempfile::TempDir;
-use volume::{Condition, Volume};
+use volume::{Condition, MemoryChunks, Volume};
 
 /// The snapshot interval. A block with one put takes about 400 bytes, so about ten lie between two snapshots.
 const SNAPSHOT_BYTES: u64 = 4096;
@@ -41,6 +42,8 @@ pub struct Host {
     pub full: bool,
     /// The condition of the disk.
     pub condition: Arc<Mutex<Condition>>,
+    /// The chunks, if they are kept in memory.
+    pub chunks: Option<Arc<Mutex<MemoryChunks>>>,
     /// Holds back all background jobs.
     pub jobs_paused: bool,
     /// Holds back the state machine's task, as a slow machine would.
@@ -86,6 +89,10 @@ pub struct Group {
     pub sent_digests: usize,
     /// The pairs of replicas that cannot reach each other, in either direction.
     pub partitions: BTreeSet<(Slot, Slot)>,
+    /// The real time that all jobs and tasks have taken, which a replica does not spend on its consensus thread.
+    pub background_time: Duration,
+    /// The number of local snapshots that running replicas have loaded.
+    pub loads: usize,
 }
 
 pub fn slot(number: u32) -> Slot {
@@ -153,6 +160,7 @@ impl Group {
                         up: None,
                         full: false,
                         condition: Arc::default(),
+                        chunks: None,
                         jobs_paused: false,
                         task_paused: false,
                         reads_paused: false,
@@ -178,6 +186,8 @@ impl Group {
             network: Default::default(),
             sent_digests: 0,
             partitions,
+            background_time: Duration::ZERO,
+            loads: 0,
         }
     }
 
@@ -188,8 +198,8 @@ impl Group {
     /// Starts a replica and exchanges boot reports with the running ones. One that is refused retires and stops.
     pub fn try_up(&mut self, number: u32) -> Result<(), StartError> {
         let host = self.hosts.get_mut(&slot(number)).unwrap();
-        let disk =
-            Arc::new(Volume { inner: FileDisk::open(&host.folder).unwrap(), condition: Arc::clone(&host.condition) });
+        let inner = FileDisk::open(&host.folder).unwrap();
+        let disk = Arc::new(Volume { inner, condition: Arc::clone(&host.condition), chunks: host.chunks.clone() });
         let signer = (self.genesis.fault_model == FaultModel::Byzantine).then(|| byzantine::signer(number));
         let id = signer.as_ref().map_or([number as u8; 16], |signer| *signer.public_key().replica_id().as_bytes());
         let mut identity = Identity::start(&*disk, id)?;
@@ -313,13 +323,18 @@ impl Group {
                 .into_iter()
                 .chain(up.reads.extract_if(.., |_| !host.reads_paused))
             {
-                up.engine.handle(self.now, Event::Executed(task.run()));
+                let began = Instant::now();
+                let done = task.run();
+                self.background_time += began.elapsed();
+                up.engine.handle(self.now, Event::Executed(done));
             }
             up.jobs.extend(output.jobs);
             if !host.jobs_paused
                 && (self.now.as_micros() / 1_000).is_multiple_of(host.job_interval)
                 && let Some(job) = up.jobs.pop_front()
             {
+                self.loads += usize::from(matches!(job, Job::Load(..)));
+                let began = Instant::now();
                 let done = match job {
                     Job::Write(_) if host.full => JobDone::NotTaken(SnapshotError::Disk {
                         action: "write",
@@ -328,6 +343,7 @@ impl Group {
                     }),
                     job => job.run(&*up.disk),
                 };
+                self.background_time += began.elapsed();
                 up.engine.handle(self.now, Event::Job(done));
             }
         }

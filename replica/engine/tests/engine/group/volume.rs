@@ -1,8 +1,10 @@
 //! A real directory on which a test can simulate a full disk or failures of certain files.
 
+use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use lockstep_engine::snapshot_files::manifest::is_chunk;
 use lockstep_wal::{Disk, FileDisk, FileId};
 
 #[derive(Clone, Copy, Default)]
@@ -20,6 +22,23 @@ pub enum Condition {
 pub struct Volume {
     pub inner: FileDisk,
     pub condition: Arc<Mutex<Condition>>,
+    /// If set, it takes the chunks in place of the directory.
+    pub chunks: Option<Arc<Mutex<MemoryChunks>>>,
+}
+
+/// Chunk files in memory, where millions take no page each, and counters of their use.
+#[derive(Default)]
+pub struct MemoryChunks {
+    pub files: HashMap<String, Vec<u8>>,
+    pub reads: usize,
+    pub writes: usize,
+    pub listings: usize,
+}
+
+impl MemoryChunks {
+    fn get(&self, name: &str) -> io::Result<&[u8]> {
+        self.files.get(name).map(Vec::as_slice).ok_or(io::ErrorKind::NotFound.into())
+    }
 }
 
 pub fn is_quarantined(file: &str) -> bool {
@@ -29,6 +48,11 @@ pub fn is_quarantined(file: &str) -> bool {
 impl Volume {
     fn condition(&self) -> Condition {
         *self.condition.lock().unwrap()
+    }
+
+    /// Returns the chunks in memory, if a file of this name is one of them.
+    fn memory_for(&self, name: &str) -> Option<MutexGuard<'_, MemoryChunks>> {
+        self.chunks.as_ref().filter(|_| is_chunk(name)).map(|chunks| chunks.lock().unwrap())
     }
 
     fn is_full(&self) -> io::Result<bool> {
@@ -56,7 +80,10 @@ impl Disk for Volume {
     }
     fn replace(&self, name: &str, contents: &[u8]) -> io::Result<()> {
         self.check_create(name)?;
-        self.inner.replace(name, contents)
+        let Some(mut memory) = self.memory_for(name) else { return self.inner.replace(name, contents) };
+        memory.writes += 1;
+        memory.files.insert(name.to_owned(), contents.to_vec());
+        Ok(())
     }
     fn remove(&self, name: &str) -> io::Result<()> {
         self.check_modify(name)?;
@@ -64,22 +91,43 @@ impl Disk for Volume {
     }
     fn remove_all(&self, names: &[String]) -> io::Result<()> {
         names.iter().try_for_each(|name| self.check_modify(name))?;
-        self.inner.remove_all(names)
+        let mut in_directory = Vec::new();
+        for name in names {
+            match self.memory_for(name) {
+                Some(mut memory) => drop(memory.files.remove(name)),
+                None => in_directory.push(name.clone()),
+            }
+        }
+        self.inner.remove_all(&in_directory)
     }
     fn file_id(&self, name: &str) -> io::Result<Option<FileId>> {
         self.inner.file_id(name)
     }
     fn list(&self) -> io::Result<Vec<String>> {
-        self.inner.list()
+        let mut names = self.inner.list()?;
+        if let Some(chunks) = &self.chunks {
+            let mut memory = chunks.lock().unwrap();
+            memory.listings += 1;
+            names.extend(memory.files.keys().cloned());
+        }
+        Ok(names)
+    }
+    fn has(&self, name: &str) -> io::Result<bool> {
+        self.inner.has(name)
     }
     fn len(&self, name: &str) -> io::Result<u64> {
         self.inner.len(name)
     }
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        self.inner.read(name)
+        let Some(mut memory) = self.memory_for(name) else { return self.inner.read(name) };
+        memory.reads += 1;
+        memory.get(name).map(<[u8]>::to_vec)
     }
     fn read_at(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        self.inner.read_at(name, offset, buf)
+        let Some(mut memory) = self.memory_for(name) else { return self.inner.read_at(name, offset, buf) };
+        memory.reads += 1;
+        buf.copy_from_slice(&memory.get(name)?[offset as usize..][..buf.len()]);
+        Ok(())
     }
     fn is_bad_block(&self, name: &str, offset: u64, len: usize) -> io::Result<bool> {
         self.inner.is_bad_block(name, offset, len)
@@ -94,6 +142,9 @@ impl Disk for Volume {
         self.inner.rename(from, to)
     }
     fn drop_cache(&self, name: &str) -> io::Result<()> {
-        self.inner.drop_cache(name)
+        match self.memory_for(name) {
+            Some(memory) => memory.get(name).map(drop),
+            None => self.inner.drop_cache(name),
+        }
     }
 }

@@ -37,7 +37,7 @@ impl World {
         self.schedule(SECOND / 4, WorkloadEvent::MeasureAll);
         (0..self.hosts.len()).for_each(|replica| self.schedule(0, WorkloadEvent::Measure { replica }));
         // The clients can finish only without a quota.
-        if self.phase != Phase::Chaos && self.machine_checker().has_explicit_quota() {
+        if self.phase != Phase::Chaos && self.plan.machine.is_some() && self.machine_checker().has_explicit_quota() {
             let target = self.victim();
             self.schedule(0, WorkloadEvent::Arrive { target, call: Command::SetQuota { bytes: None }.into() });
         }
