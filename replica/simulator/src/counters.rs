@@ -352,6 +352,7 @@ const SHARED: &[Kind] = &[
     Kind::Fetched,
     Kind::LogCompacted,
     Kind::SnapshotInstalled,
+    Kind::SheetsFetched,
     Kind::SnapshotRestart,
     Kind::StandbyAdded,
     Kind::Promoted,

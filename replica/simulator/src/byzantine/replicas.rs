@@ -99,6 +99,9 @@ impl World {
                 self.handle(host, EngineEvent::Written(batch))
             }
             ProcessEvent::JobDone(done) => {
+                let has_sheets =
+                    matches!(&*done, JobDone::Installed(snapshot, _) if snapshot.manifest.sheet_chunks.is_some());
+                self.counters.add_many(Kind::SheetsFetched, has_sheets.into());
                 disk.complete_of(Thread::Jobs);
                 process.job_runs = false;
                 self.handle(host, EngineEvent::Job(*done))
