@@ -148,7 +148,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// The number of committed blocks that are not applied yet.
-    fn backlog(&self) -> u64 {
+    pub(super) fn backlog(&self) -> u64 {
         self.model.committed().height.above(self.execution.applied())
     }
 

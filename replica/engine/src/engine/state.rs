@@ -70,12 +70,18 @@ impl<D: Disk> Engine<D> {
         self.snapshots.report_damage(&mut self.out);
     }
 
+    /// Returns whether the state is known to be rebuilding, or is still catching up with the writes of that time.
+    #[inline]
+    fn is_replaying(&self) -> bool {
+        let is_below_floor = self.execution.blocks_to_rebuild().is_some_and(|blocks| blocks > 0);
+        is_below_floor || self.backlog() > self.ready_lag_max()
+    }
+
     /// Returns whether a warm-up or a replay reads the state's files, and needs the disk more urgently than a
     /// verification does.
     #[inline]
     fn is_reading_state_back(&self) -> bool {
-        let is_replaying = self.execution.blocks_to_rebuild().is_some_and(|blocks| blocks > 0);
-        let replays_on_disk = is_replaying && self.execution.summary().has_spilled && self.execution.is_busy();
+        let replays_on_disk = self.is_replaying() && self.execution.summary().has_spilled && self.execution.is_busy();
         replays_on_disk || self.spill.is_warming_up()
     }
 
@@ -156,7 +162,7 @@ impl<D: Disk> Engine<D> {
             is_disk_full: self.space.is_disk_full(),
             is_halted: self.divergence.is_halted(),
             is_rebuilding: self.execution.is_rebuilding(),
-            is_replaying: self.execution.blocks_to_rebuild().is_some_and(|blocks| blocks > 0),
+            is_replaying: self.is_replaying(),
             busy_time: self.execution.busy_time(),
         };
         self.execution.rearrange(|executor| self.spill.poll(now, executor, &situation, &mut self.out));

@@ -61,7 +61,7 @@ pub(crate) struct Situation<'a, C> {
     pub is_disk_full: bool,
     pub is_halted: bool,
     pub is_rebuilding: bool,
-    /// Whether it is rebuilding, and knows how far. Until then it may only be waiting for a leader.
+    /// Whether it has a known backlog of blocks. A replica that is rebuilding may only be waiting for a leader.
     pub is_replaying: bool,
     /// The microseconds for which this process has executed blocks.
     pub busy_time: u64,

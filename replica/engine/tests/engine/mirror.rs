@@ -185,6 +185,29 @@ fn long_replay_waits_for_the_warm_up() {
 }
 
 #[test]
+fn backlog_that_outlasts_the_replay_waits_for_the_warm_up_too() {
+    let mut group = mirrored();
+    let follower = group.follower();
+    group.down(follower);
+    group.up(follower);
+    group.hosts.get_mut(&slot(follower)).unwrap().jobs_paused = true;
+    group.until("the replica is ready", |group| group.status(follower).not_ready.is_none());
+
+    // Writes that change nothing fill neither the journal nor the recent tree.
+    group.hosts.get_mut(&slot(follower)).unwrap().task_paused = true;
+    let blocks = 4 * group.options.consensus.window as usize;
+    delete(&mut group, KEYS..KEYS + blocks);
+    group.hosts.get_mut(&slot(follower)).unwrap().task_paused = false;
+    group.run_for_ms(1000);
+    let status = group.status(follower);
+    assert!(status.spill.has_spilled && status.head > status.applied, "{status:?}");
+
+    group.hosts.get_mut(&slot(follower)).unwrap().jobs_paused = false;
+    assert_equals_leader(&mut group, follower);
+    assert!(is_mirrored(&group, follower));
+}
+
+#[test]
 fn mirror_gives_way_to_a_lasting_load_and_returns_after_it() {
     let mut group = mirrored();
     let leader = group.leader().expect("there is a leader");
