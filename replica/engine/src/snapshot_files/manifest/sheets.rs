@@ -12,20 +12,23 @@
 //! # A state of 1 TiB
 //!
 //! Chunks have about 512 KiB, so it has 2.1 million, in 68 sheets. Its replicas have at least 32 GiB of memory. These
-//! figures are calculated, not measured.
+//! figures are calculated:
 //!
 //! | Cost | For each chunk | In total |
 //! |---|---|---|
 //! | A manifest on the disk, which each snapshot writes | 36 bytes | 72 MiB |
-//! | Three manifests in memory, with their indexes | 3 × 130 bytes | 780 MiB |
+//! | Three manifests in memory, with their indexes | 3 × 80 bytes | 480 MiB |
 //! | The list of the base's parts, twice during a snapshot | 2 × 250 bytes | 1 GiB |
 //! | Filters, with values of 1 KiB. The cache has 4.8 GiB for them. | 640 bytes | 1.3 GiB |
+//! | The blocks of two [intervals](lockstep_machine::interval_blocks_max), if each is tiny | 16 × 100 bytes | 3.1 GiB |
 //! | Files | One, or two if every chunk changes | 4.2 million |
-//! | A start, which lists the files and indexes two manifests | About 10 µs | 20 s |
 //! | A replacement at 60 MiB a second | | 5 hours |
 //!
-//! ext4 has one inode for 16 KiB, and its directories hold 10 million files without `large_dir`. The log's index does
-//! not grow with the state, because [`INTERVAL_BLOCKS_MAX`](lockstep_machine::INTERVAL_BLOCKS_MAX) bounds it.
+//! ext4 has one inode for 16 KiB, and its directories hold 10 million files without `large_dir`.
+//!
+//! `tests/run tebibyte` runs three engines with that many tiny chunks. In a debug build on an EPYC core, with the chunks
+//! in memory, a start takes 23 s, and a snapshot after a small change takes each replica 16 s. No poll takes more than
+//! 0.2 s. A real start also lists its directory six times.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
