@@ -156,6 +156,9 @@ impl<D: Disk> Engine<D> {
             self.on_volume_events(now, events);
         }
         self.poll_lost_state(now);
+        if self.spill.has_new_base() {
+            self.snapshots.on_new_base();
+        }
         let situation = Situation {
             consensus: &self.model,
             is_disk_tight: self.snapshots.is_disk_tight(),

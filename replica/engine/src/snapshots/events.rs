@@ -57,6 +57,10 @@ impl Snapshots {
         self.schedule.observe_runs(state.run_bytes);
     }
 
+    pub fn on_new_base(&mut self) {
+        self.schedule.on_new_base();
+    }
+
     /// Returns whether the retained snapshots keep much data that has been deleted. An idle service would never
     /// replace them. It takes two new ones, of which the second reuses the chunks of the first.
     pub fn keep_garbage(&self, state: &Summary) -> bool {

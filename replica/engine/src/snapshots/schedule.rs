@@ -89,7 +89,7 @@ struct Progress {
     is_requested: bool,
     /// Whether a restart has passed over a point whose snapshot was still being written.
     has_lost_point: bool,
-    /// The least size that the runs have had. They shrink only once the point's snapshot is written, which may fail.
+    /// The least size that the runs have had, until the point's snapshot has freed them. That may never happen.
     least_run_bytes: u64,
 }
 
@@ -195,6 +195,11 @@ impl Schedule {
     #[inline]
     pub fn observe_runs(&mut self, run_bytes: u64) {
         self.progress.least_run_bytes = self.progress.least_run_bytes.min(run_bytes);
+    }
+
+    /// Notes that a snapshot has become the state's base. The runs that are left came later, so all of them count.
+    pub fn on_new_base(&mut self) {
+        self.progress.least_run_bytes = 0;
     }
 
     /// Returns whether a retained snapshot of this size mostly keeps data that the state has deleted since.
@@ -372,6 +377,17 @@ mod tests {
             schedule.observe_runs(left_mib * MIB);
             assert_eq!([due_mib - 1, due_mib].map(|mib| schedule.take_due(with_runs(mib))), [false, true]);
         }
+    }
+
+    #[test]
+    fn runs_that_came_during_a_slow_snapshot_count_toward_the_next() {
+        let with_runs = |mib: u64| Sizes { snapshot_bytes: 1000 * MIB, run_bytes: Some(mib * MIB) };
+        let mut schedule = Schedule::new(LARGE.base, 64 * MIB);
+        assert!(schedule.take_due(with_runs(700)) && schedule.on_point(true, 1000 * MIB));
+        schedule.observe_runs(700 * MIB);
+        schedule.on_new_base();
+        schedule.observe_runs(600 * MIB);
+        assert_eq!([699, 700].map(|mib| schedule.take_due(with_runs(mib))), [false, true]);
     }
 
     #[test]

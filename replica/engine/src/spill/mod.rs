@@ -223,6 +223,12 @@ impl Spill {
         self.finished.extend(bases.into_iter().map(|base| (None, base)));
     }
 
+    /// Returns whether the next poll gives the state such a base.
+    #[inline]
+    pub fn has_new_base(&self) -> bool {
+        self.finished.iter().any(|(level, _)| level.is_none())
+    }
+
     /// Schedules the removal of the packs among `files`, which no copy of the state uses any more.
     pub fn on_released(&mut self, files: &[FileId]) {
         for file in files {
