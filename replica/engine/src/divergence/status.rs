@@ -75,16 +75,14 @@ impl fmt::Display for DivergenceStatus {
                 let place = format!("{at} block {block}{key}");
                 describe_mismatch(f, self.state, *peer, &place)
             }
-            Cause::Unreadable { base, why } if self.state == StateDoubt::Over => {
-                write!(
-                    f,
-                    "its state could not be read: {why}; it was restored from a snapshot at block {base} or later"
-                )
+            Cause::Unreadable { why, .. } if self.state == StateDoubt::Over => {
+                write!(f, "its state could not be read: {why}; it has been restored since")
             }
             Cause::Unreadable { base, why } => write!(
                 f,
-                "is fenced: its state cannot be read: {why}; it keeps its log and identity, and fetches the damaged \
-                 chunks, or an agreed snapshot at block {base} or later, from the other replicas"
+                "is fenced: its state cannot be read: {why}; it keeps its log and identity, and restores the state \
+                 from its checkpoint or an agreed snapshot at block {base} or later; it fetches the chunks that it \
+                 lacks from the other replicas"
             ),
         }
     }
