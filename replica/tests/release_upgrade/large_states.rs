@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use lockstep_client::ServiceAdmin;
+use lockstep_types::Height;
 
 use super::fault_models::{level, options, start};
 use super::*;
@@ -16,10 +17,16 @@ fn entry(number: usize) -> (String, String) {
     (format!("large/{number:04}"), format!("{number:04}").repeat(VALUE_BYTES / 4))
 }
 
-/// Takes a snapshot, and waits until it is agreed on every replica.
-async fn take_snapshot(service: &Service) {
+/// Takes a snapshot, and returns its height once it is agreed.
+async fn take_snapshot(service: &Service) -> Height {
     let admin = ServiceAdmin::connect(options(service), Some(TOKEN)).expect("valid addresses");
     let height = admin.take_snapshot().await.expect("a quorum is up");
+    await_agreement(service, height).await;
+    height
+}
+
+/// Waits until every replica has an agreed snapshot at this height or above.
+async fn await_agreement(service: &Service, height: Height) {
     eventually("the snapshot is agreed", || async {
         for replica in &service.replicas {
             let agreed = replica.status().await?.snapshots.agreed;
@@ -52,7 +59,7 @@ async fn change_format_under_load(release: &str, is_on_disk: bool) {
         let put = async |(key, value)| client.kv().put(key, value).await;
         futures::future::try_join_all(numbers.iter().copied().map(entry).map(put)).await.expect("a quorum is up");
     }
-    take_snapshot(&service).await;
+    let old_height = take_snapshot(&service).await;
     let old_chunks = chunk_files(&service.replicas[0]);
 
     under_load(&client, async |written| {
@@ -63,7 +70,9 @@ async fn change_format_under_load(release: &str, is_on_disk: bool) {
         }
         let has_risen = || async { level(&service).await.filter(|level| *level >= FeatureLevel::STABLE_CHUNKS) };
         eventually("the level has risen", has_risen).await;
-        for _ in 0..3 {
+        // The new level causes a snapshot, and a replica would skip another one while it writes that.
+        await_agreement(&service, old_height.next()).await;
+        for _ in 0..2 {
             take_snapshot(&service).await;
             makes_progress(written).await;
         }

@@ -70,7 +70,7 @@ pub(crate) fn remove(disk: &impl Disk) -> io::Result<()> {
     sealed::remove(disk, FILE)
 }
 
-/// Returns the state of the checkpoint and its block, if all its files exist. `files` are those that are no chunks.
+/// Returns the state of the checkpoint and its block, if all its files exist. `files` lists all but the chunks.
 /// The caller must check that the log has the block.
 ///
 /// # Errors

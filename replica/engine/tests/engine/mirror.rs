@@ -167,6 +167,17 @@ fn restart_without_a_checkpoint_loads_the_state_and_needs_no_new_snapshot_for_it
     assert_equals_leader(&mut group, follower);
 }
 
+/// The jobs of the follower are paused, and it has blocks to apply.
+fn assert_blocks_wait_for_warm_up(group: &mut Group, follower: u32) {
+    group.run_for_ms(1000);
+    let status = group.status(follower);
+    assert!(status.spill.has_spilled && status.head > status.applied, "{status:?}");
+
+    group.hosts.get_mut(&slot(follower)).unwrap().jobs_paused = false;
+    assert_equals_leader(group, follower);
+    assert!(is_mirrored(group, follower));
+}
+
 #[test]
 fn long_replay_waits_for_the_warm_up() {
     let mut group = mirrored();
@@ -175,13 +186,7 @@ fn long_replay_waits_for_the_warm_up() {
     write(&mut group, 0..60, 45);
     group.up(follower);
     group.hosts.get_mut(&slot(follower)).unwrap().jobs_paused = true;
-    group.run_for_ms(1000);
-    let status = group.status(follower);
-    assert!(status.spill.has_spilled && status.head > status.applied, "{status:?}");
-
-    group.hosts.get_mut(&slot(follower)).unwrap().jobs_paused = false;
-    assert_equals_leader(&mut group, follower);
-    assert!(is_mirrored(&group, follower));
+    assert_blocks_wait_for_warm_up(&mut group, follower);
 }
 
 #[test]
@@ -198,13 +203,7 @@ fn backlog_that_outlasts_the_replay_waits_for_the_warm_up_too() {
     let blocks = 4 * group.options.consensus.window as usize;
     delete(&mut group, KEYS..KEYS + blocks);
     group.hosts.get_mut(&slot(follower)).unwrap().task_paused = false;
-    group.run_for_ms(1000);
-    let status = group.status(follower);
-    assert!(status.spill.has_spilled && status.head > status.applied, "{status:?}");
-
-    group.hosts.get_mut(&slot(follower)).unwrap().jobs_paused = false;
-    assert_equals_leader(&mut group, follower);
-    assert!(is_mirrored(&group, follower));
+    assert_blocks_wait_for_warm_up(&mut group, follower);
 }
 
 #[test]
