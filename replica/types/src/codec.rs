@@ -117,6 +117,7 @@ impl Writer {
     }
 
     /// Appends a length and then the bytes. Panics above 4 GiB, which is far beyond every limit.
+    #[inline]
     pub fn bytes(&mut self, value: &[u8]) -> &mut Self {
         self.u32(u32::try_from(value.len()).expect("byte strings are bounded far below 4 GiB"));
         self.raw(value)
@@ -174,6 +175,7 @@ impl ByteString for Bytes {
 }
 
 impl<'a> ByteString for &'a [u8] {
+    #[inline]
     fn take_off(&mut self, count: usize) -> Self {
         let whole: &'a [u8] = self;
         let (taken, rest) = whole.split_at(count);
