@@ -217,7 +217,7 @@ impl<D: Disk> Engine<D> {
 
         let mut out = OutputBuffer::new(model.config().epoch());
         out.report_damage(damage);
-        // Each process reads the chunks from another one on, so that frequent restarts leave none unread.
+        // Each start begins to read the chunks at a different digest, so that frequent restarts leave none unread.
         let first_chunk = Digest::of(&identity.boot.to_le_bytes());
         snapshots.verify_sample(first_chunk, loaded_height, &mut out);
         let divergence = Divergence::new(identity.boot, options.digest_interval, election_timeout, &executor);
