@@ -4,6 +4,7 @@
 //! started. No thread outlives the call, so the rest of the engine stays single-threaded.
 
 use std::panic::resume_unwind;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::thread::{self, Builder};
 
@@ -34,6 +35,23 @@ pub(crate) fn join<A: Send, B>(
         // The thread did not start.
         Err(_) => (first(), second_result),
     }
+}
+
+/// Calls `work` for each item, in any order and on up to this many threads, of which the caller's is one.
+pub(crate) fn for_each<T: Sync>(threads: usize, items: &[T], work: impl Fn(&T) + Sync) {
+    let next = AtomicUsize::new(0);
+    let run = || {
+        while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
+            work(item);
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 1..threads {
+            // If a thread does not start, the others take its items.
+            let _ = Builder::new().spawn_scoped(scope, run);
+        }
+        run();
+    });
 }
 
 /// Passes the result of `read` for each item to `consume`, in order and up to the first error.
@@ -73,11 +91,18 @@ pub(crate) fn read_ahead<T: Sync, R: Send, E>(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
     use lockstep_wal::FileDisk;
 
     use super::*;
+
+    #[test]
+    fn each_item_is_visited_once() {
+        for threads in [1, 4] {
+            let visits = Vec::from_iter((0..1000).map(|_| AtomicUsize::new(0)));
+            for_each(threads, &visits, |visits| _ = visits.fetch_add(1, Ordering::Relaxed));
+            assert!(visits.iter().all(|visits| visits.load(Ordering::Relaxed) == 1));
+        }
+    }
 
     #[test]
     fn results_arrive_in_order_and_an_error_stops_the_readers() {

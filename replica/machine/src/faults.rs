@@ -108,6 +108,10 @@ impl Instance for FaultyInstance {
     fn query(&mut self, context: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure> {
         self.inner.query(context, request, store)
     }
+
+    fn prefetch(&self, requests: &[&[u8]], store: &Store) {
+        self.inner.prefetch(requests, store);
+    }
 }
 
 #[cfg(test)]

@@ -74,8 +74,8 @@ pub mod transaction;
 
 pub use executor::{
     Applied, AwaitedCode, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Checkpoint, Executor, FailedTimer, INTERVAL_BLOCKS,
-    INTERVAL_PERCENT, QueryState, REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE, Scratch, SpillOptions, StateReader, Stats,
-    Tables, WarmUp, interval_blocks_max,
+    INTERVAL_PERCENT, LookAhead, QueryState, REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE, Scratch, SpillOptions, StateReader,
+    Stats, Tables, WarmUp, interval_blocks_max, request_of,
 };
 pub use export::{Export, ExportedRegisters, PartChain};
 pub use faults::KeyValueWithFaults;
@@ -85,7 +85,9 @@ pub use kind::MachineKind;
 pub use machine::{Code, Context, Inputs, Instance, MachineError, STACK_BYTES, StateMachine, Unavailable, by_name};
 pub use sandbox::Sandbox;
 pub use schedule::{SCHEDULE_STEPS, Timetable, zone_names};
-pub use snapshot::{CHUNK_BYTES_MAX, ChunkSizes, Chunks, Frozen, KeptChunk, Rebase, RestoreError, Restoring};
+pub use snapshot::{
+    CHUNK_BYTES_MAX, ChunkSizes, Chunks, Frozen, KeptChunk, KnownBase, Rebase, RestoreError, Restoring,
+};
 pub use store::{
     COMPACTION_LEVELS, Compacted, Compaction, FileId, Files, FrozenStore, Key, ReadFault, Replacement, Retired, Store,
     Stored, Value, Volume, VolumeEvents, VolumeSizes, first_difference, try_reading,

@@ -160,10 +160,15 @@ impl<D: Disk> Engine<D> {
         self.execution.runs_inline() && has_output && !self.apply_deferred && self.has_blocks_to_apply()
     }
 
+    /// Returns whether a task should have many blocks, which a look-ahead needs. No client waits for those of a replay.
+    fn replays_with_look_ahead(&self) -> bool {
+        self.execution.looks_ahead() && !self.is_byzantine() && !self.model.is_leader() && self.is_replaying()
+    }
+
     /// Reads a bounded number of the blocks that may be applied. They end before a damaged one, which is then fetched.
     fn next_blocks(&mut self, now: Moment) -> Result<Vec<Block>, ReadError> {
-        let count_max =
-            if self.execution.runs_inline() { self.limits.apply } else { self.limits.apply.min(BACKGROUND_BLOCKS) };
+        let is_long = self.execution.runs_inline() || self.replays_with_look_ahead();
+        let count_max = if is_long { self.limits.apply } else { self.limits.apply.min(BACKGROUND_BLOCKS) };
         let mut blocks = Vec::new();
         let mut bytes = 0;
         let mut height = self.execution.applied().next();

@@ -223,7 +223,7 @@ impl<D: Disk> Engine<D> {
         let divergence = Divergence::new(identity.boot, options.digest_interval, election_timeout, &executor);
         let skipped_sizes = log.block_sizes(snapshots.newest_block().height, executor.applied());
         snapshots.on_blocks_skipped(skipped_sizes, &executor);
-        let execution = Execution::new(now, executor, options.read_threads);
+        let execution = Execution::new(now, executor, options.read_threads, disk.allows_threads());
         let mut engine = Engine {
             snapshots,
             divergence,

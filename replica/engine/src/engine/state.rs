@@ -72,7 +72,7 @@ impl<D: Disk> Engine<D> {
 
     /// Returns whether the state is known to be rebuilding, or is still catching up with the writes of that time.
     #[inline]
-    fn is_replaying(&self) -> bool {
+    pub(super) fn is_replaying(&self) -> bool {
         let is_below_floor = self.execution.blocks_to_rebuild().is_some_and(|blocks| blocks > 0);
         is_below_floor || self.backlog() > self.ready_lag_max()
     }
@@ -97,8 +97,8 @@ impl<D: Disk> Engine<D> {
         byzantine.replica().needs_snapshot() && byzantine.replica().trusts_epoch()
     }
 
-    /// Returns whether new snapshots are overdue, or needed to replace damaged files, to return space or to complete a
-    /// mirror. A halted replica does not compact its log, so it wants them only for a comparison.
+    /// Returns whether new snapshots are overdue or owed, or needed to replace damaged files, to return space or to
+    /// complete a mirror. A halted replica does not compact its log, so it wants them only for a comparison.
     pub(super) fn wants_snapshots(&self, now: Moment) -> bool {
         if self.divergence.awaits_snapshot() {
             return true;
@@ -116,6 +116,7 @@ impl<D: Disk> Engine<D> {
             || is_overdue
             || keeps_garbage
             || needs_base
+            || self.snapshots.owes_snapshot(&self.model)
             || self.scrubber.wants_snapshots(now, &self.log, &self.snapshots)
     }
 

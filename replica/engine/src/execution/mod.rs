@@ -18,6 +18,7 @@
 //! follower applies blocks before its own disk has them, and a replacement has no log at all. The replica therefore
 //! learns a *floor* from the service after each start.
 
+mod look_ahead;
 mod reading;
 mod task;
 
@@ -51,6 +52,8 @@ pub(crate) struct Execution {
     has_slow_block: bool,
     readings: Vec<Reading>,
     read_threads: usize,
+    /// Whether a task may start threads of its own.
+    has_threads: bool,
     /// Whether answers wait for the running task of blocks.
     holds_answers: bool,
     /// The memory limit of the process.
@@ -142,13 +145,14 @@ struct Stall {
 }
 
 impl Execution {
-    pub fn new(now: Moment, executor: Executor, read_threads: usize) -> Self {
+    pub fn new(now: Moment, executor: Executor, read_threads: usize, has_threads: bool) -> Self {
         Execution {
             summary: Summary::of(&executor),
             is_inline_machine: executor.machine().runs_inline(),
             has_slow_block: false,
             readings: Vec::new(),
             read_threads,
+            has_threads,
             holds_answers: false,
             memory_bytes: None,
             stall: check_code(now, &executor),
@@ -196,6 +200,11 @@ impl Execution {
     /// Returns whether the next blocks of a built-in machine run in the background, so that its front end needs a copy.
     pub fn lends_built_in_state(&self) -> bool {
         self.is_inline_machine && !self.runs_inline()
+    }
+
+    /// Returns whether a task looks up the keys of several blocks at once.
+    pub fn looks_ahead(&self) -> bool {
+        self.is_inline_machine && self.summary.has_spilled
     }
 
     /// Returns whether the next block runs on the consensus thread.
@@ -315,7 +324,7 @@ impl Execution {
         self.holds_answers = false;
         self.blocks_started_at = now;
         let executor = self.executor.take().expect("only one task of blocks runs at a time");
-        Task(Work::Blocks { executor, blocks, is_inline: self.runs_inline() })
+        Task(Work::Blocks { executor, blocks, is_inline: self.runs_inline(), has_threads: self.has_threads })
     }
 
     /// Returns a task that answers `reads` from a frozen copy of the state.

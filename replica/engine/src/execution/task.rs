@@ -6,6 +6,7 @@ use lockstep_machine::{Applied, Executor, Frozen, QueryState, ReadFault, Store, 
 use lockstep_proof::{Body, Replies};
 use lockstep_types::{Block, Caller, Digest, LogTime, Outcome, block};
 
+use super::look_ahead;
 use super::reading::Batch;
 use crate::client::{Answer, Operation};
 use crate::divergence::KEPT_WRITE_BYTES;
@@ -23,7 +24,7 @@ pub struct Task(pub(super) Work);
 #[derive(Debug)]
 pub(super) enum Work {
     /// Consecutive committed blocks. An inline task ends before a slow one.
-    Blocks { executor: Box<Executor>, blocks: Vec<Block>, is_inline: bool },
+    Blocks { executor: Box<Executor>, blocks: Vec<Block>, is_inline: bool, has_threads: bool },
     /// Reads, and the time that they see.
     Reads { state: Box<QueryState>, reads: Batch, time: LogTime },
 }
@@ -71,9 +72,9 @@ impl Task {
     /// Runs the state machine. This can take seconds, and needs the stack that the machine requires.
     pub fn run(self) -> TaskDone {
         match self.0 {
-            Work::Blocks { mut executor, blocks, is_inline } => {
+            Work::Blocks { mut executor, blocks, is_inline, has_threads } => {
                 let mut executed = Vec::with_capacity(blocks.len());
-                let applied = try_reading(|| apply(&mut executor, blocks, is_inline, &mut executed));
+                let applied = try_reading(|| apply(&mut executor, blocks, is_inline, has_threads, &mut executed));
                 let obstacle = match applied {
                     Ok(Ok(())) => None,
                     Ok(Err(obstacle)) => Some(obstacle),
@@ -102,10 +103,19 @@ fn apply(
     executor: &mut Executor,
     blocks: Vec<Block>,
     is_inline: bool,
+    has_threads: bool,
     executed: &mut Vec<ExecutedBlock>,
 ) -> Result<(), Obstacle> {
     let mut steps = 0;
-    for block in blocks {
+    let mut prepared = 0;
+    let mut blocks = blocks.into_iter();
+    loop {
+        if prepared == 0 && executor.has_spilled() {
+            prepared = look_ahead::prepare(executor, blocks.as_slice(), has_threads);
+        }
+        let Some(block) = blocks.next() else { break };
+        prepared = prepared.saturating_sub(1);
+
         let commands = block::decode_body(&**block.body()).expect("the body was validated when the block was decoded");
         if is_inline && executor.is_slow(&commands) {
             return Err(Obstacle::SlowBlock);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use lockstep_machine::{ChunkSizes, by_name};
-use lockstep_types::{FaultModel, Genesis, Height, ReplicaId, ServiceId};
+use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId};
 use lockstep_wal::FileDisk;
 
 use super::*;
@@ -93,8 +93,7 @@ fn snapshot_write_respects_the_log_reserve() {
     for (free, taken) in [(1_000 + bytes, true), (1_000 + bytes - 1, false)] {
         let folder = tempfile::tempdir().unwrap();
         let disk = small_disk(&folder, free);
-        let write =
-            SnapshotWrite::new(manifest_of(5, &[]), chunks.clone(), Vec::new(), Height::ZERO, BTreeSet::new(), 1_000);
+        let write = SnapshotWrite::new(manifest_of(5, &[]), chunks.clone(), Default::default(), BTreeSet::new(), 1_000);
         let mut done = JobDone::ChunkWritten(Box::new(write));
         while let JobDone::ChunkWritten(write) = done {
             done = Job::Write(write).run(&disk);

@@ -1,21 +1,19 @@
 //! Writes a snapshot. A job usually encodes one chunk, and new chunks go to the disk in groups that share their syncs.
 //!
-//! A state that has layers skips its unchanged chunks, many in each job. It is up to the scrubber to find their damage.
-//! The exception is a chunk that an older snapshot and the log could still rebuild. It is read once more, because the
-//! new snapshot retires those, and with them the last way to repair that chunk without a peer.
+//! A state that has layers skips its unchanged chunks, many in each job. It reads only those that are not
+//! [settled](Existing::is_settled).
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_machine::{Chunks, KeptChunk, Rebase, try_reading};
-use lockstep_types::{BlockRef, Digest, Height};
+use lockstep_types::{BlockRef, Digest};
 use lockstep_wal::Disk;
 
 use super::JobDone;
 use crate::planted;
 use crate::snapshot_files::manifest::{Chunk, Listing, Manifest, Snapshot};
-use crate::snapshot_files::{SnapshotError, read_chunk, write_chunks, write_manifest};
+use crate::snapshot_files::{Existing, SnapshotError, read_chunk, write_chunks, write_manifest};
 
 /// The number of chunks, or their size, from which a group is written. Both are small, because a sync of the log may
 /// wait behind the group.
@@ -40,10 +38,7 @@ pub struct SnapshotWrite {
     chunks: Chunks,
     /// The indexes of the chunks so far, if the state has layers.
     rebase: Option<Rebase>,
-    /// Snapshots on the disk whose chunks can be reused.
-    existing: Vec<Arc<Snapshot>>,
-    /// The height up to which the log is compacted.
-    log_base: Height,
+    existing: Existing,
     /// The chunks of `existing` that cannot be reused.
     damaged: BTreeSet<Digest>,
     /// Whether each chunk is read before it is reused, and the errors of those reads.
@@ -67,8 +62,7 @@ impl SnapshotWrite {
     pub(crate) fn new(
         manifest: Manifest,
         chunks: Chunks,
-        existing: Vec<Arc<Snapshot>>,
-        log_base: Height,
+        existing: Existing,
         damaged: BTreeSet<Digest>,
         reserve: u64,
     ) -> Self {
@@ -79,7 +73,6 @@ impl SnapshotWrite {
             chunks,
             rebase,
             existing,
-            log_base,
             damaged,
             verifies: false,
             found_damaged: Vec::new(),
@@ -144,11 +137,11 @@ impl SnapshotWrite {
     fn advance(&mut self, disk: &impl Disk) -> Result<bool, SnapshotError> {
         let listed_before = self.manifest.chunks.len();
         for _ in 0..SKIPPED_CHUNKS_MAX {
-            let Some(kept) = try_reading(|| self.skip_unchanged())? else { break };
+            let Some((kept, was_read)) = try_reading(|| self.skip_unchanged(disk))? else { break };
             let digest = kept.digest();
-            let bytes = self.existing.iter().find_map(|snapshot| snapshot.chunk_bytes(digest));
+            let bytes = self.existing.chunk_bytes(digest);
             self.list(Chunk { digest, bytes: bytes.expect("a snapshot has the chunk") })?;
-            if kept.was_compared {
+            if kept.was_compared || was_read {
                 break;
             }
         }
@@ -160,19 +153,35 @@ impl SnapshotWrite {
         Ok(true)
     }
 
-    /// Returns the next chunk if it is unchanged, and intact on the disk as far as is known.
-    fn skip_unchanged(&mut self) -> Option<KeptChunk> {
+    /// Returns the next chunk if it is unchanged, and intact on the disk as far as is known. Also returns whether it
+    /// was read for that.
+    fn skip_unchanged(&mut self, disk: &impl Disk) -> Option<(KeptChunk, bool)> {
         let rebase = self.rebase.as_mut()?;
-        let is_settled = |digest| {
-            let mut holders = self.existing.iter().filter(|snapshot| snapshot.has(digest));
-            let Some(oldest) = holders.next() else { return false };
-            // Either the log before the chunk is gone, or a later snapshot has read it again.
-            oldest.height() <= self.log_base || holders.next().is_some()
+        // A state in memory encodes an unsettled chunk, which compares the two and can replace a damaged one. A state
+        // that has spilled could only encode it from the same file.
+        let has_spilled = self.chunks.has_spilled();
+        let has = |digest| {
+            let is_reusable = if has_spilled { self.existing.has(digest) } else { self.existing.is_settled(digest) };
+            is_reusable && !self.damaged.contains(&digest)
         };
-        let is_reusable = |digest| is_settled(digest) && !self.damaged.contains(&digest);
-        let kept = self.chunks.skip_unchanged(is_reusable)?;
+        let mut was_read = false;
+        let mut damage = None;
+        let is_intact = |digest| {
+            was_read = !self.existing.is_settled(digest);
+            if was_read && let Err(error) = read_chunk(disk, digest) {
+                damage = Some((digest, error));
+            }
+            damage.is_none()
+        };
+        let kept = self.chunks.skip_unchanged(has, is_intact);
+        if let Some((digest, error)) = damage {
+            // The records may still be readable, and then replace the file.
+            self.found_damaged.push(error);
+            self.damaged.insert(digest);
+        }
+        let kept = kept?;
         rebase.keep(&kept);
-        Some(kept)
+        Some((kept, was_read))
     }
 
     /// Appends a chunk to the manifest.
@@ -203,10 +212,11 @@ impl SnapshotWrite {
         }
         planted::manifest_first(disk, &self.manifest);
 
-        let exists = self.existing.iter().any(|snapshot| snapshot.has(chunk.digest));
-        let mut is_reusable = exists && !self.damaged.contains(&chunk.digest);
+        let mut is_reusable = self.existing.has(chunk.digest) && !self.damaged.contains(&chunk.digest);
+        // The records may have come from a run or a cache, so nothing has read the file yet.
+        let is_unread = self.chunks.has_spilled() && !self.existing.is_settled(chunk.digest);
         if is_reusable
-            && self.verifies
+            && (self.verifies || is_unread)
             && let Err(error) = read_chunk(disk, chunk.digest)
         {
             self.found_damaged.push(error);

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_machine::{Executor, RestoreError, Restoring, Scratch, try_reading};
+use lockstep_machine::{Executor, FileId, KnownBase, RestoreError, Restoring, Scratch, Volume, try_reading};
 use lockstep_types::Digest;
 use lockstep_wal::Disk;
 
 use super::manifest::{Chunk, Manifest};
-use super::{MachineSpec, SnapshotError, read_chunk};
+use super::{Existing, MachineSpec, SnapshotError, read_chunk};
 use crate::parallel::read_ahead;
 
 /// The most chunks that wait in memory for those before them. Further ones are read back from the disk.
@@ -23,6 +23,8 @@ pub struct Loading {
     loaded: usize,
     /// Verified chunks that have just been written, and are yet to be loaded.
     held: BTreeMap<Digest, Bytes>,
+    /// The volume of a known base, and its snapshots. The settled chunks that are in use there are probably skipped.
+    known: Option<(Arc<Volume>, Existing)>,
 }
 
 impl Loading {
@@ -32,7 +34,14 @@ impl Loading {
             Some((volume, options)) => restoring.spilling(volume, options, manifest.bytes()),
             None => restoring,
         };
-        Loading { manifest, restoring, loaded: 0, held: BTreeMap::new() }
+        Loading { manifest, restoring, loaded: 0, held: BTreeMap::new(), known: None }
+    }
+
+    /// Starts to load an agreed snapshot without reading the chunks that it shares with the base of a healthy state.
+    pub(crate) fn knowing(manifest: Arc<Manifest>, spec: &MachineSpec, base: KnownBase, existing: Existing) -> Self {
+        let loading = Loading::new(manifest, spec);
+        let known = spec.spill.as_ref().map(|(volume, _)| (Arc::clone(volume), existing));
+        Loading { restoring: loading.restoring.knowing(base), known, ..loading }
     }
 
     /// Starts to load a snapshot from a directory that must not be written to.
@@ -44,6 +53,11 @@ impl Loading {
 
     pub(crate) fn manifest(&self) -> &Arc<Manifest> {
         &self.manifest
+    }
+
+    /// Returns whether it takes indexes from the present state.
+    pub(crate) fn relies_on_state(&self) -> bool {
+        self.known.is_some()
     }
 
     /// Returns the chunks that have not been loaded.
@@ -76,9 +90,20 @@ impl Loading {
             Some(bytes) => Ok(bytes.clone()),
             None => read(chunk.digest),
         };
-        read_ahead(disk, next_chunks, read, |bytes| {
-            let digest = self.manifest.chunks[self.loaded].digest;
-            self.restoring.verified_chunk(digest, &bytes?).map_err(|error| restore_error(&self.manifest, error))?;
+        let may_be_known = |digest| {
+            let Some((volume, existing)) = &self.known else { return false };
+            volume.is_in_use(FileId::Chunk(digest)) && existing.is_settled(digest)
+        };
+        let read_unless_known = |chunk: &Chunk| if may_be_known(chunk.digest) { None } else { Some(read(chunk)) };
+        read_ahead(disk, next_chunks, read_unless_known, |early_read| {
+            let chunk = self.manifest.chunks[self.loaded];
+            let is_skipped =
+                early_read.is_none() && try_reading(|| self.restoring.skip_known(chunk.digest, chunk.bytes))?;
+            if !is_skipped {
+                let bytes = early_read.unwrap_or_else(|| read(&chunk))?;
+                let added = self.restoring.verified_chunk(chunk.digest, &bytes);
+                added.map_err(|error| restore_error(&self.manifest, error))?;
+            }
             self.loaded += 1;
             Ok(())
         })

@@ -7,6 +7,7 @@
 
 pub mod agreed;
 mod error;
+mod existing;
 pub mod inventory;
 mod loading;
 pub mod manifest;
@@ -22,6 +23,7 @@ use lockstep_wal::{Disk, remove_quarantined};
 
 pub use error::SnapshotError;
 pub(crate) use error::{disk_remedy, with_context};
+pub(crate) use existing::Existing;
 pub use loading::Loading;
 pub(crate) use loading::load;
 use manifest::{Manifest, chunk_file};

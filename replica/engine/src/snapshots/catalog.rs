@@ -19,6 +19,7 @@ use bytes::Bytes;
 use lockstep_types::{BlockRef, Digest, Height, SnapshotRef, planted};
 
 use crate::jobs::Retained;
+use crate::snapshot_files::Existing;
 use crate::snapshot_files::manifest::{Manifest, Snapshot};
 use crate::snapshot_files::{agreed, inventory};
 
@@ -177,6 +178,11 @@ impl Catalog {
     /// The manifest of a snapshot whose chunks were all written, though some may be damaged.
     pub(super) fn complete_manifest(&self, snapshot: SnapshotRef) -> Option<&Manifest> {
         self.with_chunks().find(|known| known.reference == snapshot).map(|known| &known.manifest)
+    }
+
+    /// Returns the chunks that a new snapshot can reuse.
+    pub(super) fn existing(&self, log_base: Height) -> Existing {
+        Existing { snapshots: self.with_chunks().cloned().collect(), log_base }
     }
 
     /// The newest snapshots that a quorum is known to have agreed on, whether or not they are on the disk.

@@ -9,7 +9,8 @@ use lockstep_types::{BlockHeader, BlockRef, Digest, Height, Slot, SnapshotRef, p
 
 use super::pace::Progress;
 use super::transfer::Transfer;
-use super::{KEPT_MAX, Snapshots, StateHealth};
+use super::{KEPT_MAX, SkippedRequest, Snapshots, StateHealth};
+use crate::consensus::ConsensusView;
 use crate::execution::Summary;
 use crate::jobs::{Job, RepairOutcome, SnapshotWrite, Sweep, Swept};
 use crate::message::PeerMessage;
@@ -19,6 +20,9 @@ use crate::snapshot_files::{Loading, SnapshotError};
 
 /// A state of this many times the least size of a chunk has many of them. That is 8 MiB.
 const MANY_CHUNKS: u64 = 32;
+/// The most snapshots in a row with which a replica makes up for skipped ones, while none of them is agreed. Replicas
+/// that are out of step would each skip the point that the other has asked for.
+const MAKE_UPS_MAX: u32 = 2;
 /// The failed writes in a row after which a replica asks for no further snapshot only to drop deleted data.
 const FAILED_WRITES_MAX: u64 = 3;
 
@@ -110,6 +114,10 @@ impl Snapshots {
         }
         let is_admitted = self.writer.admit(block.height, requested);
         if !is_admitted {
+            // Other members can cause an extra point, so it must not give this replica a reason for a regular one.
+            if requested && !self.catalog.is_extra(block.height) {
+                self.on_request_skipped(block.height);
+            }
             return;
         }
         if !self.catalog.is_extra(block.height) {
@@ -127,11 +135,10 @@ impl Snapshots {
             chunks: Vec::new(),
             sheet_chunks: None,
         };
-        let existing = self.catalog.with_chunks().cloned().collect();
+        let existing = self.catalog.existing(chain.base().height);
         let damaged = self.catalog.damaged_chunks();
         let chunks = state.chunks(self.spec.chunk_sizes);
-        let log_base = chain.base().height;
-        let mut write = SnapshotWrite::new(manifest, chunks, existing, log_base, damaged.clone(), self.reserve);
+        let mut write = SnapshotWrite::new(manifest, chunks, existing, damaged.clone(), self.reserve);
         if requested {
             write.verify_reused_chunks();
         }
@@ -139,6 +146,22 @@ impl Snapshots {
         let interval = self.schedule.stretch(state.interval());
         let progress = Progress { written: 0, total: state.encoded_bytes(), logged: 0, interval, is_urgent: false };
         self.writer.prepare(write, progress, damaged.clone());
+    }
+
+    fn on_request_skipped(&mut self, height: Height) {
+        let unmet = self.skipped_request.filter(|earlier| self.newest_agreed() < Some(earlier.height));
+        let failures = unmet.map_or(0, |earlier| earlier.failures + u32::from(self.has_attempt_above(earlier.height)));
+        self.skipped_request = Some(SkippedRequest { height, failures });
+    }
+
+    /// Returns whether this replica has skipped a requested point, could take another one now, and knows of no agreed
+    /// snapshot that meets the request. An idle service reaches no further point by itself.
+    pub fn owes_snapshot(&self, consensus: &impl ConsensusView) -> bool {
+        let Some(SkippedRequest { height: skipped, failures }) = self.skipped_request else { return false };
+        if failures >= MAKE_UPS_MAX || self.writer.is_busy() || self.has_attempt_above(skipped) {
+            return false;
+        }
+        self.known_agreed(consensus).iter().all(|snapshot| snapshot.block.height < skipped)
     }
 
     /// Returns whether this process has started to write a snapshot above `height`.

@@ -7,7 +7,8 @@ use lockstep_types::{ServiceId, Slot, SnapshotRef};
 
 use super::transfer::{PEER_TIMEOUT, PEER_TIMEOUT_MAX, Transfer, TransferStep};
 use crate::output::NEVER;
-use crate::snapshot_files::{Loading, MachineSpec};
+use crate::snapshot_files::Loading;
+use crate::snapshot_files::manifest::Manifest;
 
 /// The initial and the maximum pause after a local failure, in microseconds.
 const PAUSE: u64 = 1_000_000;
@@ -98,11 +99,11 @@ impl Fetcher {
 
     /// Lends the loaded part of the state to the job of a `Store` or `Install` step. Also returns the number of chunks
     /// that it can load now.
-    pub fn take_loading(&mut self, spec: &MachineSpec) -> (Box<Loading>, usize) {
+    pub fn take_loading(&mut self, start: impl FnOnce(Arc<Manifest>) -> Loading) -> (Box<Loading>, usize) {
         let transfer = self.transfer.as_ref().expect("a step belongs to a transfer");
         let manifest = transfer.manifest().expect("the manifest arrives before any chunk");
         let loading = self.loaded.pop_if(|loading| Arc::ptr_eq(loading.manifest(), manifest));
-        let loading = loading.unwrap_or_else(|| Loading::new(Arc::clone(manifest), spec));
+        let loading = loading.unwrap_or_else(|| start(Arc::clone(manifest)));
         let loadable = transfer.loadable(loading.remaining());
         (Box::new(loading), loadable)
     }
@@ -112,12 +113,12 @@ impl Fetcher {
     }
 
     /// Takes what earlier transfers have loaded. Even a transfer of the same snapshot restarts, because the loading
-    /// may be what failed.
-    pub fn take_abandoned(&mut self) -> impl Iterator<Item = Loading> {
+    /// may be what failed. So does a loading that relies on a state which is now in doubt.
+    pub fn take_abandoned(&mut self, is_state_in_doubt: bool) -> impl Iterator<Item = Loading> {
         let current = self.transfer.as_ref().and_then(Transfer::manifest);
         self.loaded.extract_if(.., move |loading| {
             let is_current = current.is_some_and(|manifest| Arc::ptr_eq(loading.manifest(), manifest));
-            !is_current
+            !is_current || (is_state_in_doubt && loading.relies_on_state())
         })
     }
 

@@ -189,7 +189,7 @@ impl Snapshots {
     }
 
     /// Returns the snapshots that are known to be agreed, whether or not any replica still has them.
-    fn known_agreed(&self, consensus: &impl ConsensusView) -> BTreeSet<SnapshotRef> {
+    pub(super) fn known_agreed(&self, consensus: &impl ConsensusView) -> BTreeSet<SnapshotRef> {
         let announced = self.announcements.known().filter(|snapshot| self.is_trusted(*snapshot, consensus));
         let mut agreed: BTreeSet<SnapshotRef> = announced.collect();
         agreed.extend(self.catalog.agreements());

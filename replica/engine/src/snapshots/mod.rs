@@ -2,7 +2,7 @@
 //!
 //! **Taking.** The replicated state determines which blocks are snapshot points, so all replicas choose the same
 //! heights. At such a point the state is frozen in constant time and written by background jobs. A point is skipped if
-//! the previous snapshot is still being written or the disk is full.
+//! the previous snapshot is still being written or the disk is full. In the first case, a requested one is made up for.
 //!
 //! **Agreeing.** Equal states produce byte-identical snapshots. Replicas announce the digests of theirs, and a snapshot
 //! is *agreed* once a quorum has announced the same digest. Only agreed snapshots are offered to peers or used to
@@ -172,6 +172,14 @@ pub(crate) struct StateHealth {
     pub has_no_state: bool,
 }
 
+/// The last requested point that was skipped for an earlier snapshot.
+#[derive(Clone, Copy, Debug)]
+struct SkippedRequest {
+    height: Height,
+    /// The snapshots that have made up for earlier points in vain.
+    failures: u32,
+}
+
 /// The snapshot component.
 #[derive(Debug)]
 pub(crate) struct Snapshots {
@@ -183,6 +191,7 @@ pub(crate) struct Snapshots {
     last_attempt: (Height, u64),
     /// The writes that have failed since the last snapshot was added.
     failed_writes: u64,
+    skipped_request: Option<SkippedRequest>,
 
     catalog: Catalog,
     announcements: Announcements,

@@ -18,6 +18,7 @@ use crate::jobs::{ChunkRepair, Job, Sweep};
 use crate::log::Log;
 use crate::message::PeerMessage;
 use crate::output::OutputBuffer;
+use crate::snapshot_files::Loading;
 
 /// The members that receive an announcement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,11 +137,12 @@ impl Snapshots {
             self.sweeper.request();
         }
         self.fetch_damaged(now, consensus, out);
-        for loading in self.fetcher.take_abandoned() {
+        let is_state_in_doubt = health.halted || health.fenced;
+        for loading in self.fetcher.take_abandoned(is_state_in_doubt) {
             out.start_job(Job::Discard(Box::new(loading)));
         }
         if !self.sweeper.is_running() {
-            self.advance_transfer(now, consensus, out);
+            self.advance_transfer(now, consensus, executor.filter(|_| !is_state_in_doubt), out);
         }
 
         let is_write_waiting = self.writer.awaits_block(consensus.durable_height());
@@ -197,19 +199,29 @@ impl Snapshots {
         }
     }
 
-    fn advance_transfer(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut OutputBuffer) {
+    fn advance_transfer(
+        &mut self,
+        now: Moment,
+        consensus: &impl ConsensusView,
+        state: Option<&Executor>,
+        out: &mut OutputBuffer,
+    ) {
         if let Some(transfer) = self.fetcher.transfer_mut() {
             transfer.look_ahead(|chunk| self.catalog.has_intact_chunk(chunk));
         }
         while let Some(step) = self.fetcher.next_step(now, || consensus.leader(now)) {
+            let start_loading = |manifest| match state.and_then(Executor::known_base) {
+                Some(base) => Loading::knowing(manifest, &self.spec, base, self.catalog.existing(consensus.log_base())),
+                None => Loading::new(manifest, &self.spec),
+            };
             match step {
                 TransferStep::Request(peer, digest) => out.send(peer, PeerMessage::FetchChunk { digest }),
                 TransferStep::Store(chunks) => {
-                    let (loading, loadable) = self.fetcher.take_loading(&self.spec);
+                    let (loading, loadable) = self.fetcher.take_loading(start_loading);
                     out.start_job(Job::StoreChunks { chunks, reserve: self.reserve, loading, loadable });
                 }
                 TransferStep::Install => {
-                    let (loading, _) = self.fetcher.take_loading(&self.spec);
+                    let (loading, _) = self.fetcher.take_loading(start_loading);
                     out.start_job(Job::Install(loading));
                 }
                 TransferStep::Fail => self.abort_fetch(now, None),

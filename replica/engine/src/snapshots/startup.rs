@@ -48,6 +48,7 @@ impl Snapshots {
             reserve,
             last_attempt: (Height::ZERO, 0),
             failed_writes: 0,
+            skipped_request: None,
             catalog: Default::default(),
             announcements: Default::default(),
             proposals: Default::default(),

@@ -74,7 +74,7 @@ pub(super) struct Mirror {
 enum Stage {
     #[default]
     Idle,
-    /// The warm-up starts once the state is rebuilt, or at this time.
+    /// The warm-up starts once the replica has caught up, or at this time.
     ///
     /// A short replay makes the replica ready sooner than a warm-up. A long one is dozens of times faster in memory.
     /// Its cost is not known in advance, so it gets as much time as the warm-up would take, and then waits for that.
@@ -187,7 +187,7 @@ impl Mirror {
         now: Moment,
         state: &mut Executor,
         may_start: bool,
-        Conditions { options, volume, is_rebuilding, .. }: Conditions,
+        Conditions { options, volume, is_rebuilding, is_replaying, .. }: Conditions,
         out: &mut OutputBuffer,
     ) {
         let start_at = match self.warm_up {
@@ -201,7 +201,7 @@ impl Mirror {
             self.warm_up = Stage::Idle;
             return;
         }
-        if is_rebuilding && now < start_at {
+        if (is_rebuilding || is_replaying) && now < start_at {
             self.warm_up = Stage::Deferred(start_at);
             return;
         }

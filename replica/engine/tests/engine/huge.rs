@@ -7,10 +7,11 @@ use std::ops::Range;
 use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
+use lockstep_engine::snapshot_files::manifest::chunk_digest;
 use lockstep_engine::{Answer, EngineOptions, Event, Operation, Resources};
 use lockstep_machine::{ChunkSizes, SpillOptions, VolumeSizes};
 use lockstep_types::kv::{KvOperation, KvReply, KvRequest, Transaction};
-use lockstep_types::{Command, FeatureLevel, Outcome};
+use lockstep_types::{Command, Digest, FeatureLevel, Outcome};
 
 use crate::group::volume::MemoryChunks;
 use crate::group::{Group, slot};
@@ -180,6 +181,84 @@ fn snapshot_restart_and_replacement_cost_what_they_must() {
 #[ignore = "takes minutes and 6 GiB of memory: tests/run tebibyte"]
 fn long_tebibyte_has_the_same_costs() {
     check_costs(TEBIBYTE_CHUNKS);
+}
+
+#[test]
+fn replica_that_has_fallen_behind_reads_only_what_has_changed() {
+    let chunks = 2 * SAMPLE_CHUNKS;
+    let mut huge = Huge::filled(chunks);
+    let Huge { leader, follower, laggard, .. } = huge;
+    let has_caught_up = |group: &Group| {
+        group.status(laggard).applied == group.status(leader).applied && is_ready_and_idle(laggard)(group)
+    };
+    huge.group.up(laggard);
+    huge.run("a replacement", has_caught_up);
+
+    // The changes lie at the start, in the middle and beyond the end.
+    huge.group.partitions.extend([leader, follower].map(|peer| (slot(laggard), slot(peer))));
+    huge.group.run_for_ms(5_000);
+    for changed in [0..3, chunks / 2..chunks / 2 + 10, chunks..chunks + 3] {
+        huge.put(changed, "second");
+        huge.take_snapshot("a snapshot without the laggard");
+    }
+    huge.take_counts(laggard);
+    huge.group.partitions.clear();
+    huge.run("a catch-up", has_caught_up);
+    let [reads, writes, _] = huge.take_counts(laggard);
+    assert_eq!(huge.group.status(laggard).snapshots.counters.installed, 2);
+    assert!(reads + writes <= chunks / 50, "{reads} reads and {writes} writes");
+
+    assert_eq!(huge.group.status(laggard).machine, huge.group.status(leader).machine);
+    for number in 0..chunks + 3 {
+        let is_changed = number < 3 || (chunks / 2..chunks / 2 + 10).contains(&number) || number >= chunks;
+        huge.assert_value(laggard, number, if is_changed { "second" } else { "first" });
+    }
+    // Its next snapshot starts from the skipped parts, and must equal that of the others.
+    huge.put(1..2, "third");
+    huge.take_snapshot("a snapshot of all three");
+    let agreed = huge.group.status(leader).snapshots.agreed;
+    huge.group.until("the laggard agrees", |group| group.status(laggard).snapshots.agreed == agreed);
+}
+
+/// A snapshot replaces the older one and the log from which a fresh chunk could be rebuilt.
+#[test]
+fn snapshot_verifies_each_fresh_chunk_with_one_read() {
+    // Writes that were still in memory at a snapshot are encoded again by the next one. It skips the others.
+    for recent_bytes in [8 << 20, 100] {
+        check_fresh_chunks(recent_bytes);
+    }
+}
+
+fn check_fresh_chunks(recent_bytes: u64) {
+    let changed = 100..600;
+    let mut huge = Huge::filled(SAMPLE_CHUNKS);
+    let follower = huge.follower;
+    huge.group.down(follower);
+    huge.group.options.spill.recent_bytes = recent_bytes;
+    huge.group.up(follower);
+    huge.run("a restart", is_ready_and_idle(follower));
+    huge.put(changed.clone(), "second");
+    huge.take_snapshot("a snapshot with fresh chunks");
+    huge.take_counts(follower);
+    huge.take_snapshot("a snapshot that verifies them");
+    let [reads, ..] = huge.take_counts(follower);
+    assert!((changed.len()..changed.len() * 5 / 4).contains(&reads), "{reads} reads");
+
+    huge.put(changed, "third");
+    huge.take_snapshot("a snapshot with a chunk that rots");
+    let is_rotten = |contents: &[u8]| {
+        let has = |text: &str| contents.windows(text.len()).any(|window| window == text.as_bytes());
+        has(&key(300)) && has("third")
+    };
+    let rotten = huge.disk(follower).files.iter().find(|(_, contents)| is_rotten(contents)).unwrap().0.clone();
+    // No read of a record would notice this byte.
+    huge.disk(follower).files.get_mut(&rotten).unwrap()[0] ^= 1;
+    huge.group.send(huge.leader, Operation::Command(Command::Snapshot.encode()));
+    huge.group.until("the snapshot finds the damage", |group| group.reported(follower).contains(&rotten));
+    let disk = huge.group.hosts[&slot(follower)].chunks.clone().unwrap();
+    let is_repaired = || Some(Digest::of(&disk.lock().unwrap().files[&rotten])) == chunk_digest(&rotten);
+    huge.group.until("the chunk is repaired", |group| is_repaired() && is_ready_and_idle(follower)(group));
+    huge.assert_value(follower, 300, "third");
 }
 
 #[test]

@@ -167,6 +167,13 @@ fn restart_without_a_checkpoint_loads_the_state_and_needs_no_new_snapshot_for_it
     assert_equals_leader(&mut group, follower);
 }
 
+/// A replica that restarts needs several tasks for a few dozen blocks.
+fn mirrored_with_short_tasks() -> Group {
+    let mut group = mirrored();
+    group.options.batch_limits.apply = 16;
+    group
+}
+
 /// The jobs of the follower are paused, and it has blocks to apply.
 fn assert_blocks_wait_for_warm_up(group: &mut Group, follower: u32) {
     group.run_for_ms(1000);
@@ -180,7 +187,7 @@ fn assert_blocks_wait_for_warm_up(group: &mut Group, follower: u32) {
 
 #[test]
 fn long_replay_waits_for_the_warm_up() {
-    let mut group = mirrored();
+    let mut group = mirrored_with_short_tasks();
     let follower = group.follower();
     group.down(follower);
     write(&mut group, 0..60, 45);
@@ -191,7 +198,7 @@ fn long_replay_waits_for_the_warm_up() {
 
 #[test]
 fn backlog_that_outlasts_the_replay_waits_for_the_warm_up_too() {
-    let mut group = mirrored();
+    let mut group = mirrored_with_short_tasks();
     let follower = group.follower();
     group.down(follower);
     group.up(follower);

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use crate::group::{Group, genesis, slot, with_laggard};
 use lockstep_engine::snapshot_files::manifest::{chunk_digest, is_manifest, is_snapshot_file};
-use lockstep_engine::{Engine, EngineOptions, Event, Identity, Job, PeerMessage, SnapshotOptions};
-use lockstep_types::{Epoch, Height, LogTime};
+use lockstep_engine::{Engine, EngineOptions, Event, Identity, Job, Operation, PeerMessage, SnapshotOptions};
+use lockstep_types::{Command, Epoch, Height, LogTime};
 use lockstep_wal::FileDisk;
 
 #[test]
@@ -442,4 +442,25 @@ fn loss_of_installed_snapshot_starts_log_recovery() {
     assert!(is_recovering(&group), "the replica must not ignore what it acknowledged");
     group.until("recovery ends", |group| !is_recovering(group));
     group.until_equal();
+}
+
+#[test]
+fn snapshot_that_is_requested_during_another_one_follows_it() {
+    for busy_replicas in [vec![1, 2, 3], vec![1, 2], vec![2, 3], vec![1, 3]] {
+        let mut group = Group::start(3);
+        let leader = group.leader().expect("there is a leader");
+        let request = |group: &mut Group| {
+            group.ask(leader, Operation::Command(Command::Snapshot.encode()));
+            group.run_for_ms(50);
+            group.status(leader).applied
+        };
+        busy_replicas.iter().for_each(|replica| group.hosts.get_mut(&slot(*replica)).unwrap().jobs_paused = true);
+        request(&mut group);
+        let second = request(&mut group);
+        group.hosts.values_mut().for_each(|host| host.jobs_paused = false);
+
+        group.until("the second request is met", |group| group.status(leader).snapshots.agreed >= Some(second));
+        group.run_for_ms(10_000);
+        assert!(group.status(leader).applied <= second.next(), "one further snapshot is enough");
+    }
 }

@@ -323,9 +323,8 @@ fn snapshots_with_stable_chunks_read_only_what_has_changed() {
     measure_disks(&mut group, 1..=3);
     let [_, second, third] = [(); 3].map(|()| reads_of_snapshot(&mut group, leader));
     let chunks = group.manifests(leader).last().unwrap().chunks.len() as u64;
-    // The first snapshot rewrites all chunks with the new boundaries. The second verifies them, because it replaces the
-    // older snapshot from which they could be rebuilt.
-    assert!(second > chunks && third < chunks / 4, "{second} and {third} reads for {chunks} chunks");
+    // The first snapshot rewrites all chunks with the new boundaries.
+    assert!(second.max(third) < chunks / 4, "{second} and {third} reads for {chunks} chunks");
 
     // A restart keeps the base, and the other replicas must agree with what it makes of that.
     let follower = group.follower();

@@ -9,15 +9,24 @@ use crate::machine::Instance;
 use crate::sessions::Verdict;
 use crate::system::TICK_MAX;
 
+/// Returns the request for the machine that a command of the crash model carries, if it has one.
+pub fn request_of(command: &[u8]) -> Option<&[u8]> {
+    match decode(command)? {
+        Command::Execute { body, .. } | Command::Plain { body } | Command::Idempotent { body, .. } => Some(body),
+        _ => None,
+    }
+}
+
+fn decode(command: &[u8]) -> Option<Command<&[u8]>> {
+    Command::decode(without_caller(command)).ok()
+}
+
 impl Executor {
     /// Returns whether the next block, which has these commands, is too much work for the consensus thread.
     pub fn is_slow(&self, commands: &[impl AsRef<[u8]>]) -> bool {
         // Both iterators are lazy, so they cost nothing for a machine without slow requests.
-        let decoded = commands.iter().filter_map(|command| Command::decode(without_caller(command.as_ref())).ok());
-        let mut requests = decoded.clone().filter_map(|command| match command {
-            Command::Execute { body, .. } | Command::Plain { body } | Command::Idempotent { body, .. } => Some(body),
-            _ => None,
-        });
+        let mut requests = commands.iter().filter_map(|command| request_of(command.as_ref()));
+        let decoded = commands.iter().filter_map(|command| decode(command.as_ref()));
         let tick = decoded.take(1).filter_map(|command| match command {
             Command::Tick { elapsed } => Some(elapsed.min(TICK_MAX)),
             _ => None,

@@ -8,7 +8,7 @@ use lockstep_types::Digest;
 
 use super::chunker::Boundaries;
 use super::{Chunks, KeptChunk, STORE, SYSTEM};
-use crate::store::{Replacement, Store, Table, TableBuilder, Target, Volume};
+use crate::store::{KeptPart, Replacement, Store, Table, TableBuilder, Target, Volume};
 
 /// The tables of the machine's store and of the system store, while their chunks arrive.
 #[derive(Debug)]
@@ -30,6 +30,16 @@ impl Bases {
         if let Some(builder) = self.builder(chunk[0]) {
             builder.add_chunk(file, chunk);
         }
+    }
+
+    /// Adds a part of an earlier base. Call it within [`try_reading`](crate::try_reading).
+    pub fn keep(&mut self, kind: u8, part: &KeptPart) {
+        self.builder(kind).expect("a base has only entries").keep(part);
+    }
+
+    /// Counts the records of the machine's store that were kept unread.
+    pub fn count_kept(&mut self, records: usize, record_bytes: u64) {
+        self.builders[0].count_kept(records, record_bytes);
     }
 
     /// Returns the builder for the chunks of a kind, unless they have no entries.
@@ -87,7 +97,7 @@ impl Rebase {
 
     /// Adds the next chunk, which the previous base has too. Call it within [`try_reading`](crate::try_reading).
     pub fn keep(&mut self, chunk: &KeptChunk) {
-        self.bases.builder(chunk.kind).expect("a base has only entries").keep(&chunk.part);
+        self.bases.keep(chunk.kind, &chunk.part);
     }
 
     /// Returns what the executor may take once all chunks are on the disk.

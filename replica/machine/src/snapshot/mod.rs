@@ -26,6 +26,7 @@ mod base;
 mod chunker;
 mod error;
 mod head;
+mod known;
 mod restore;
 #[cfg(test)]
 mod tests;
@@ -42,6 +43,7 @@ use chunker::{Boundaries, Chunker};
 pub use chunker::{CHUNK_BYTES_MAX, ChunkSizes};
 pub use error::{Fault, RestoreError};
 pub(crate) use head::{Head, Origin};
+pub use known::KnownBase;
 pub use restore::Restoring;
 
 use crate::executor::REPLY_BYTES_MAX;
@@ -220,9 +222,13 @@ impl Iterator for Chunks {
 }
 
 impl Chunks {
-    /// Skips the next chunk if it is known to equal one of the base, and the caller still `has` that one. Call it
-    /// within [`try_reading`](crate::try_reading).
-    pub fn skip_unchanged(&mut self, has: impl FnOnce(Digest) -> bool) -> Option<KeptChunk> {
+    /// Skips the next chunk if it is known to equal one of the base, and the caller still `has` that one. `is_intact`
+    /// is asked last, so it may read the chunk. Call it within [`try_reading`](crate::try_reading).
+    pub fn skip_unchanged(
+        &mut self,
+        has: impl FnOnce(Digest) -> bool,
+        is_intact: impl FnOnce(Digest) -> bool,
+    ) -> Option<KeptChunk> {
         let Cursor::Entries { kind, ref at } = self.cursor else { return None };
         let base = self.base.as_mut()?;
         let number = match at {
@@ -234,7 +240,7 @@ impl Chunks {
         if !base.chunk_of(number).is_some_and(has) {
             return None;
         }
-        let part = base.unchanged(number)?;
+        let part = base.unchanged(number).filter(|part| is_intact(part.chunk))?;
 
         // A chunk that differs is encoded after all, so that the replica finds its snapshot to differ from the others.
         let was_compared = self.frozen.is_sampled(part.chunk);

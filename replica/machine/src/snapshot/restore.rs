@@ -12,6 +12,7 @@ use lockstep_types::{Digest, Failure, Genesis, Height, SessionId, planted};
 use super::base::Bases;
 use super::chunker::{Boundaries, CHUNK_BYTES_MAX, ChunkSizes, Chunker};
 use super::error::{Fault, RestoreError};
+use super::known::{KnownBase, Skipping};
 use super::{CANCELLED, COUNT_MAX, FAILED, HEAD, Head, Origin, REPLIED, SESSIONS, STORE, SYSTEM, session_name};
 use crate::executor::{Executor, REPLY_BYTES_MAX, Scratch, SpillOptions};
 use crate::machine::{MachineError, StateMachine, by_name};
@@ -49,6 +50,9 @@ pub struct Restoring {
     bases: Option<Bases>,
     /// Whether the entries are loaded into memory.
     is_resident: bool,
+    /// A base whose chunks need not be read, and the place in it once the entries are known to stay in their chunks.
+    known_base: Option<KnownBase>,
+    skipping: Option<Skipping>,
 }
 
 /// The volume that has the chunks, their total size, and the memory from which a state needs them as its base.
@@ -99,6 +103,8 @@ impl Restoring {
             scratch: None,
             bases: None,
             is_resident: true,
+            known_base: None,
+            skipping: None,
         }
     }
 
@@ -120,6 +126,23 @@ impl Restoring {
         let options = SpillOptions { mirror_bytes: u64::MAX, ..scratch.options };
         let restoring = self.spilling(&scratch.volume, &options, snapshot_bytes);
         Restoring { scratch: Some(scratch.clone()), ..restoring }
+    }
+
+    /// Lets a restore that is [spilling](Self::spilling) [skip](Self::skip_known) chunks of a base on the same volume.
+    #[must_use]
+    pub fn knowing(self, base: KnownBase) -> Self {
+        Restoring { known_base: Some(base), ..self }
+    }
+
+    /// Adds the next chunk without its contents and returns true, if the known base has its index. Call it within
+    /// [`try_reading`](crate::try_reading).
+    pub fn skip_known(&mut self, digest: Digest, chunk_bytes: u32) -> bool {
+        let (Some(skipping), Some(bases)) = (&mut self.skipping, &mut self.bases) else { return false };
+        let Some(part) = skipping.part_for(digest) else { return false };
+        bases.keep(STORE, &part);
+        skipping.on_skipped(chunk_bytes);
+        self.chunks += 1;
+        true
     }
 
     /// Adds the next chunk.
@@ -148,7 +171,11 @@ impl Restoring {
             error
         })?;
         if let Some(bases) = &mut self.bases {
-            bases.add(digest.unwrap_or_else(|| Digest::of(chunk)), chunk);
+            let digest = digest.unwrap_or_else(|| Digest::of(chunk));
+            bases.add(digest, chunk);
+            if let (Some(skipping), Some(key), STORE) = (&mut self.skipping, &self.last_key, self.kind) {
+                skipping.on_read(digest, key);
+            }
         }
         self.chunks += 1;
         Ok(())
@@ -167,6 +194,14 @@ impl Restoring {
             fault: Fault::Missing { what, found, expected },
         };
         let head = self.head.ok_or_else(|| missing("heads", 0, 1))?;
+        if let (Some(skipping), Some(bases)) = (&self.skipping, &mut self.bases)
+            && skipping.skipped_bytes > 0
+            && let Some(skipped_keys) = head.keys.checked_sub(self.keys)
+        {
+            // Only the head knows the number of the keys in the skipped chunks.
+            bases.count_kept(skipped_keys as usize, skipping.skipped_bytes);
+            self.keys = head.keys;
+        }
         let [sessions, keys] = [self.sessions.len() as u64, self.keys];
         if sessions != head.sessions {
             return Err(missing("sessions", sessions, head.sessions));
@@ -232,7 +267,9 @@ impl Restoring {
         }
         // Replay the boundary rule. If this chunk continues a section, its first record must be one that did not fit in
         // the previous chunk. Every other record must fit.
-        let mut continues_section = kind == self.kind;
+        // The end of a skipped chunk is unknown, so the rule starts again after it.
+        let follows_skipped = self.skipping.as_mut().is_some_and(Skipping::stop);
+        let mut continues_section = kind == self.kind && !follows_skipped;
         if !continues_section {
             self.chunker = Chunker::new(self.sizes, boundaries);
             self.last_key = None;
@@ -268,6 +305,7 @@ impl Restoring {
         let overhead = (head.keys + head.system_keys).saturating_mul(ENTRY_OVERHEAD - Value::RECORD_OVERHEAD);
         let memory_bytes = snapshot_bytes.saturating_add(overhead);
         self.is_resident = memory_bytes <= resident_bytes;
+        self.skipping = self.known_base.take().filter(|_| !self.is_resident).map(Skipping::new);
         if !self.is_resident || memory_bytes > mirror_bytes {
             let boundaries = Boundaries::at(head.registers.level);
             self.bases = Some(Bases::new(&volume, boundaries, self.scratch.is_some()));

@@ -162,7 +162,7 @@ impl Layers {
             lineage: volume.next_number(),
             generation: BASE + 1,
             layers: Vec::from_iter(base.map(|content| Layer { generation: BASE, level: None, content })),
-            lookups: Lookups::default(),
+            lookups: Lookups::new(volume.sizes.cache),
             lacks_base: false,
         }
     }
@@ -170,6 +170,12 @@ impl Layers {
     /// Returns layers whose base is only a placeholder, until a snapshot replaces it.
     pub fn without_base(volume: &Arc<Volume>) -> Self {
         Layers { lacks_base: true, ..Layers::new(volume, Some(Table::default())) }
+    }
+
+    pub fn base(&self) -> Option<Arc<Table>> {
+        let bottom = self.layers.last().filter(|layer| layer.level.is_none())?;
+        let Sorted::Table(base) = &bottom.content.records else { return None };
+        Some(Arc::clone(base))
     }
 
     pub fn has_base(&self) -> bool {
@@ -288,7 +294,7 @@ impl Layers {
     pub fn seal(&mut self, recent: LayerContent) {
         self.layers.insert(0, Layer { generation: self.generation, level: Some(0), content: recent });
         self.generation += 1;
-        self.lookups = Lookups::default();
+        self.lookups.forget_all();
     }
 
     /// Returns the layers that a snapshot of the store as it is now will replace. The recent writes stay above it.
@@ -324,7 +330,7 @@ impl Layers {
         let count = self.layers.iter().filter(|layer| is_replaced(layer)).count();
         let generation = if target.level.is_some() { *target.generations.end() } else { BASE };
         self.lacks_base &= target.level.is_some();
-        self.lookups = Lookups::default();
+        self.lookups.forget_all();
         let content = LayerContent::Ready(content.clone());
         let layer = Layer { generation, level: target.level.map(|level| level + 1), content };
         retired.0.extend(self.layers.splice(first..first + count, [layer]).map(|layer| layer.content));

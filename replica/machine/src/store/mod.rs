@@ -84,6 +84,8 @@ pub struct Store {
     pub(crate) indexes: Option<Box<Indexes>>,
     /// Only the store of a live query has one.
     pub(crate) recorder: Option<Recorder>,
+    /// Set in the store of a [look-ahead](crate::LookAhead), where a prefetch completes its lookups.
+    looks_ahead: bool,
 }
 
 /// The entries of a [`Store`] at one moment. A clone takes constant time.
@@ -119,6 +121,15 @@ impl FrozenStore {
     /// Returns an iterator over the entries from `start` on that does not borrow the store, if it has spilled.
     pub(crate) fn scan(&self, start: &[u8]) -> Option<Box<Scan>> {
         self.0.scan(Span { start, ..Span::ALL })
+    }
+
+    pub(crate) fn for_look_ahead(&self) -> Store {
+        Store { entries: self.0.clone(), looks_ahead: true, ..Store::default() }
+    }
+
+    /// Returns the base, if the store reads from one.
+    pub(crate) fn base(&self) -> Option<Arc<Table>> {
+        self.0.layers().filter(|_| self.has_spilled())?.base()
     }
 
     /// Returns the parts of the base, if the store has one with [stable chunks](TableBuilder::finish_base).
@@ -218,7 +229,7 @@ impl Store {
     /// Loads the entries of these keys into the CPU cache, or lets the disk read them at the same time. A machine can
     /// speed up a block by calling this for [`Store::PREFETCH_BATCH`] keys at a time before it uses them.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        self.entries.prefetch(keys);
+        if self.looks_ahead { self.entries.look_up(keys) } else { self.entries.prefetch(keys) }
     }
 
     /// Returns the value of `key`.

@@ -49,6 +49,10 @@ pub(crate) struct KeptPart {
 }
 
 impl BaseParts {
+    pub fn unchanged_base(base: Arc<Table>) -> Self {
+        BaseParts::new(base, Vec::new())
+    }
+
     pub(super) fn new(base: Arc<Table>, above: Vec<Content>) -> Self {
         BaseParts { index_bytes: base.index_bytes(), base, above, next_change: NextChange::Unknown }
     }
@@ -57,6 +61,11 @@ impl BaseParts {
     pub fn start_of(&self, part: usize) -> Option<&[u8]> {
         let lower = self.base.lower_bound(part)?;
         Some(if part == 0 { &[] } else { lower })
+    }
+
+    /// Returns the part to which a key belongs, unless it is below all.
+    pub fn part_of(&self, key: &[u8]) -> Option<usize> {
+        self.base.find(key)
     }
 
     /// Returns the part that begins between two consecutive entries, if one does.

@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use lockstep_machine::{
-    ChunkSizes, Compacted, Executor, FileId, Files, Restoring, Retired, Sandbox, Scratch, SpillOptions, Volume,
-    VolumeSizes,
+    ChunkSizes, Compacted, Executor, FileId, Files, KeyValue, Restoring, Retired, Sandbox, Scratch, SpillOptions,
+    Volume, VolumeSizes,
 };
 use lockstep_proof::{AdminPin, Signer};
 use lockstep_types::codec::{Reader, Writer};
-use lockstep_types::{FeatureLevel, Genesis};
+use lockstep_types::kv::KvRequest;
+use lockstep_types::{Command, FeatureLevel, Genesis, LogTime};
 
 use crate::format_v4;
 use crate::signed::Signed;
@@ -68,6 +69,20 @@ fn checkpoint(state: &Executor) -> Option<Bytes> {
     state.write_checkpoint(ChunkSizes::default(), &mut out).map(|()| out.finish().into())
 }
 
+/// Writes the sealed trees of a state to its volume.
+fn compact(state: &mut Executor) {
+    let mut next = state.compaction(0);
+    while let Some(compaction) = next {
+        next = match compaction.step().unwrap() {
+            Compacted::Partly(rest) => Some(rest),
+            Compacted::Wholly(run) => {
+                state.replace_layers(&run, &mut Retired::default());
+                state.compaction(0)
+            }
+        };
+    }
+}
+
 /// Checks that a state is the same in a scratch space, and after a restart from a checkpoint.
 pub fn check_on_disk(state: &Executor) {
     let mut restoring = restoring(state).with_scratch(&Scratch::new(Box::new(Packs::default()), TINY), 1);
@@ -79,16 +94,7 @@ pub fn check_on_disk(state: &Executor) {
     let (mut spilled, volume) = (state.clone(), Volume::new(Box::new(Packs::default()), SIZES, 0));
     spilled.seal(&volume);
     assert_eq!(checkpoint(&spilled), None, "the sealed trees are only in memory");
-    let mut next = spilled.compaction(0);
-    while let Some(compaction) = next {
-        next = match compaction.step().unwrap() {
-            Compacted::Partly(rest) => Some(rest),
-            Compacted::Wholly(run) => {
-                spilled.replace_layers(&run, &mut Retired::default());
-                spilled.compaction(0)
-            }
-        };
-    }
+    compact(&mut spilled);
     let written = checkpoint(&spilled).unwrap();
     let open = |bytes| Executor::open_checkpoint(self::restoring(state), Reader::new(bytes), &volume);
     let opened = open(written.clone()).unwrap();
@@ -113,6 +119,35 @@ fn blocks_have_the_same_results_in_a_scratch_space_even_if_it_is_full() {
     let (expected, _) = run(None);
     assert_eq!(run(Some(&Packs::default())), (expected.clone(), true));
     assert_eq!(run(Some(&Packs { is_full: true, ..Packs::default() })), (expected, false));
+}
+
+#[test]
+fn block_finds_in_memory_what_a_look_ahead_has_read() {
+    let put = |number: usize| KvRequest::Put { key: Bytes::from(format!("key {number}")), value: "value".into() };
+    let requests = Vec::from_iter((0..200).map(|number| put(number).encode()));
+    let commands = Vec::from_iter(requests.iter().map(|body| Command::Plain { body: body.clone() }));
+    let mut filling = Sandbox::new(Arc::new(KeyValue));
+    filling.block(&commands);
+    assert!(filling.executor().look_ahead().is_none());
+
+    let overwrite = |looks_ahead: bool| {
+        let volume = Volume::new(Box::new(Packs::default()), SIZES, 0);
+        let mut spilled = filling.executor().clone();
+        spilled.seal(&volume);
+        compact(&mut spilled);
+        let mut service = Sandbox::fork(&spilled, Arc::new(KeyValue), LogTime::default());
+        drop(spilled);
+        if looks_ahead {
+            let bodies = Vec::from_iter(requests.iter().map(|body| &body[..]));
+            service.executor().look_ahead().unwrap().run(&bodies);
+        }
+        let reads_before = volume.reads();
+        service.block(&commands);
+        (volume.reads() - reads_before, observed(service.executor()))
+    };
+    let [(plain_reads, expected), (reads, state)] = [false, true].map(overwrite);
+    assert_eq!(state, expected);
+    assert!(plain_reads >= 200 && reads < 20, "{reads} reads, and {plain_reads} without");
 }
 
 #[test]

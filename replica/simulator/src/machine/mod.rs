@@ -189,6 +189,10 @@ impl Instance for TestInstance {
         Ok(Reading { height, ledger: read_ledger(store) ^ self.caller_mark(), tag: self.program.tag, version }.encode())
     }
 
+    fn prefetch(&self, requests: &[&[u8]], store: &Store) {
+        self.key_value.prefetch(requests, store);
+    }
+
     fn on_timer(&mut self, context: &Context, name: &[u8], transaction: &mut Transaction) -> Result<(), Failure> {
         self.run(TimerName(name[0]).effects(context.sequence), context, transaction).map(drop)
     }

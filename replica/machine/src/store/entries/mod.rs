@@ -400,6 +400,15 @@ impl Entries {
         keys.skip(1).filter(|key| self.recent.find(key).1.is_none()).for_each(|key| spilled.layers.prefetch(key));
     }
 
+    /// Looks keys up in the layers, which remember the results for all copies of the store.
+    pub fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        let Some(spilled) = &self.spilled else { return };
+        let below = Vec::from_iter(keys.filter(|key| self.recent.find(key).1.is_none()));
+        // The device works on all reads while this waits for the first.
+        below.iter().for_each(|key| spilled.layers.prefetch(key));
+        below.iter().for_each(|key| drop(spilled.layers.find(key)));
+    }
+
     /// Returns the approximate memory of the writes that are not sealed.
     pub fn recent_bytes(&self) -> u64 {
         let gap_bytes = self.spilled.as_ref().map_or(0, |spilled| spilled.gaps.bytes(ENTRY_OVERHEAD));

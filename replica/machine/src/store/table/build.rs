@@ -83,6 +83,12 @@ impl TableBuilder {
         }
     }
 
+    /// Adds the records of the parts that were kept to the table's totals.
+    pub fn count_kept(&mut self, records: usize, record_bytes: u64) {
+        self.table.records += records;
+        self.table.record_bytes += record_bytes;
+    }
+
     /// Returns the table of the chunks. They are *stable* if all later snapshots are cut by the same rule.
     pub fn finish_base(mut self, has_stable_chunks: bool) -> Table {
         self.end_pack_of_indexes();

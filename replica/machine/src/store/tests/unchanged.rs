@@ -113,17 +113,29 @@ impl Pair {
         self.spilled = Executor::open_checkpoint(self.restoring(), reader, &self.volume).unwrap();
     }
 
-    /// Replaces the state that has layers with a snapshot of the other one.
-    fn install(&mut self, fits_in_memory: bool) {
+    /// Replaces the state that has layers with a snapshot of the other one. Returns the chunks that it has read.
+    fn install(&mut self, fits_in_memory: bool, may_skip: impl Fn(Digest) -> bool) -> usize {
         let resident_bytes = if fits_in_memory { u64::MAX } else { 0 };
         let options = SpillOptions { resident_bytes, mirror_bytes: 0, ..SpillOptions::within(None) };
         let mut restoring = self.restoring().spilling(&self.volume, &options, 1);
+        if let Some(base) = self.spilled.known_base() {
+            restoring = restoring.knowing(base);
+        }
+        let mut reads = 0;
         for chunk in self.resident.executor.freeze().chunks(self.sizes) {
+            let digest = Digest::of(&chunk);
+            if may_skip(digest) && restoring.skip_known(digest, chunk.len() as u32) {
+                continue;
+            }
             self.store_chunk(&chunk);
             restoring.chunk(chunk).unwrap();
+            reads += 1;
         }
         self.spilled = restoring.finish().unwrap();
+        self.memory.remove_released(&self.volume);
         assert!(self.spilled.has_complete_layers() && self.spilled.is_mirrored() == fits_in_memory);
+        assert_eq!(self.spilled.stats(), self.resident.executor.stats());
+        reads
     }
 
     fn store_chunk(&self, chunk: &[u8]) {
@@ -143,7 +155,7 @@ impl Pair {
         let mut rebase = chunks.rebase().unwrap();
         let mut digests = Vec::new();
         loop {
-            while let Some(kept) = chunks.skip_unchanged(&has) {
+            while let Some(kept) = chunks.skip_unchanged(&has, |_| true) {
                 rebase.keep(&kept);
                 digests.push(kept.digest());
             }
@@ -180,8 +192,8 @@ enum Step {
     Seal,
     Flush,
     Restart,
-    /// Whether the state fits in memory.
-    Install(bool),
+    /// Whether the state fits in memory. It reads the chunks whose digests start with less than this byte.
+    Install(bool, u8),
     RaiseLevel,
     WarmUp(usize),
     RestartMirror,
@@ -200,7 +212,8 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Seal),
         4 => Just(Step::Flush),
         1 => Just(Step::Restart),
-        2 => any::<bool>().prop_map(Step::Install),
+        4 => (prop::bool::weighted(0.25), prop::sample::select(&[0, 0, 64][..]))
+            .prop_map(|(fits_in_memory, unsettled)| Step::Install(fits_in_memory, unsettled)),
         1 => Just(Step::RaiseLevel),
         4 => prop::sample::select(&[1, 2, 1000][..]).prop_map(Step::WarmUp),
         1 => Just(Step::RestartMirror),
@@ -222,7 +235,10 @@ proptest! {
                 Step::Seal => pair.spilled.seal(&pair.volume),
                 Step::Flush => pair.flush(),
                 Step::Restart => pair.restart(),
-                Step::Install(fits_in_memory) => pair.install(fits_in_memory),
+                Step::Install(fits_in_memory, unsettled) => {
+                    pair.install(fits_in_memory, |chunk| chunk.as_bytes()[0] >= unsettled);
+                    pair.compare();
+                }
                 Step::RaiseLevel => pair.raise_level(),
                 Step::WarmUp(steps) => pair.warm_up(steps),
                 Step::RestartMirror => pair.restart_mirror(),
@@ -260,6 +276,18 @@ fn snapshot_after_a_change_of_adjacent_keys_reads_and_writes_little() {
         pair.restart();
         let cost = pair.snapshot(|_| true);
         assert!(cost <= base_bytes / 50, "{first}, {value_bytes:?}: {cost} of {base_bytes}");
+    }
+    pair.compare();
+}
+
+#[test]
+fn install_reads_only_the_chunks_that_differ_from_the_base_and_their_neighbours() {
+    const ROWS: usize = 20_000;
+    let (mut pair, _) = with_base(ROWS);
+    for (first, value_bytes) in [(0, None), (ROWS + 1, Some(24)), (2 * ROWS - 40, None), (2 * ROWS, Some(24))] {
+        pair.write((first..).step_by(2).take(20), value_bytes);
+        let reads = pair.install(false, |_| true);
+        assert!(reads <= 8, "{first}, {value_bytes:?}: {reads} of about 250 chunks");
     }
     pair.compare();
 }
