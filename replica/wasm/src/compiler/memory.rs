@@ -10,6 +10,8 @@ use rustix::process::{Resource, getrlimit};
 const NODE_SHARES: u64 = 4;
 /// Stacks beyond the first may take a quarter of a `ulimit`.
 const ULIMIT_PER_STACK_BYTE: u64 = 4;
+/// The stacks of a replica's ordinary threads, roughly. A `ulimit` counts them although they are hardly used.
+const ORDINARY_STACKS_BYTES: u64 = 48 << 20;
 
 /// The names that a version of cgroups uses.
 struct Hierarchy {
@@ -67,9 +69,9 @@ pub fn planned_memory() -> Option<u64> {
 }
 
 /// Returns the part of the planned memory which the process can fill with data. A `ulimit` also counts the pages that
-/// were never touched: those of the allocator, and those of `stacks` threads that run a user's code.
+/// were never touched: those of the allocator, of ordinary threads, and of `stacks` threads that run a user's code.
 pub fn usable_memory(stacks: usize) -> Option<u64> {
-    let usable = |limit: u64| limit.saturating_sub((stacks * STACK_BYTES) as u64) / 4 * 3;
+    let usable = |limit: u64| without_ordinary_stacks(limit).saturating_sub((stacks * STACK_BYTES) as u64) / 4 * 3;
     address_space().map(usable).chain(share_under(Path::new("/"), is_in_pod())).min()
 }
 
@@ -77,6 +79,11 @@ pub fn usable_memory(stacks: usize) -> Option<u64> {
 pub fn stacks_max() -> Option<usize> {
     let limit = address_space().min()?;
     Some(((limit / ULIMIT_PER_STACK_BYTE) as usize / STACK_BYTES).max(1))
+}
+
+/// A tiny `ulimit` keeps three quarters, because the state needs some memory.
+fn without_ordinary_stacks(limit: u64) -> u64 {
+    limit - ORDINARY_STACKS_BYTES.min(limit / 4)
 }
 
 /// The kubelet gives this variable to every container.
