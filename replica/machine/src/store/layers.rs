@@ -13,7 +13,7 @@ use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{DecodeError, planted};
 
 use super::gaps::Gaps;
-use super::lookups::{Known, Lookups};
+use super::lookups::{AHEAD_RECORD_BYTES_MAX, Known, Lookups, RECORD_BYTES_MAX};
 use super::sorted::Sorted;
 use super::table::{KeyHash, Location, Table};
 use super::value::Value;
@@ -224,6 +224,15 @@ impl Layers {
 
     /// Returns the entry of a key.
     pub fn find(&self, key: &[u8]) -> Option<Found<'_>> {
+        self.find_and_remember(key, RECORD_BYTES_MAX)
+    }
+
+    /// Looks a key up for a later call of [`Self::find`].
+    pub fn look_ahead(&self, key: &[u8]) {
+        self.find_and_remember(key, AHEAD_RECORD_BYTES_MAX);
+    }
+
+    fn find_and_remember(&self, key: &[u8], record_bytes_max: usize) -> Option<Found<'_>> {
         let hash = KeyHash::of(key);
         let record = match self.lookups.get(key, hash) {
             Known::Record(record) => record,
@@ -233,7 +242,9 @@ impl Layers {
                     Some(unread) => return Some(unread),
                     None => Value::tombstone(key),
                 };
-                self.lookups.remember(&record, hash);
+                if record.record().len() <= record_bytes_max {
+                    self.lookups.remember(&record, hash);
+                }
                 record
             }
         };

@@ -12,7 +12,9 @@ use super::volume::lock;
 /// Few of the keys of one look-ahead share one of this many slots.
 const SLOTS: usize = 8192;
 /// Larger records are not kept. Their lookup costs little beside the copy of their bytes.
-const RECORD_BYTES_MAX: usize = 4096;
+pub(super) const RECORD_BYTES_MAX: usize = 1024;
+/// A look-ahead keeps larger ones, because a call is sure to need them.
+pub(super) const AHEAD_RECORD_BYTES_MAX: usize = 4096;
 /// The records get this fraction of the cache's size, and at least the second number of bytes.
 const CACHE_DIVISOR: usize = 16;
 const BYTES_MIN: usize = 256 << 10;
@@ -70,9 +72,7 @@ impl Lookups {
     }
 
     pub fn remember(&self, record: &Value, hash: KeyHash) {
-        if record.record().len() <= RECORD_BYTES_MAX {
-            self.set(hash, Slot { name: record.clone(), known: Known::Record(record.clone()) });
-        }
+        self.set(hash, Slot { name: record.clone(), known: Known::Record(record.clone()) });
     }
 
     /// Notes that this many of the newest layers have no record of a key.

@@ -406,7 +406,7 @@ impl Entries {
         let below = Vec::from_iter(keys.filter(|key| self.recent.find(key).1.is_none()));
         // The device works on all reads while this waits for the first.
         below.iter().for_each(|key| spilled.layers.prefetch(key));
-        below.iter().for_each(|key| drop(spilled.layers.find(key)));
+        below.iter().for_each(|key| spilled.layers.look_ahead(key));
     }
 
     /// Returns the approximate memory of the writes that are not sealed.
