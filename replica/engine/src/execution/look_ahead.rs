@@ -15,7 +15,7 @@ const REQUESTS_MAX: usize = 2048;
 const REQUESTS_PER_THREAD: usize = 96;
 const THREADS_MAX: usize = 4;
 
-/// Looks up the keys of the first blocks, and returns the number of those blocks.
+/// Looks up the keys of the first blocks, and returns the number of those blocks. That is at least one, if any.
 pub(super) fn prepare(executor: &Executor, blocks: &[Block], has_threads: bool) -> usize {
     let Some(look_ahead) = executor.look_ahead() else { return blocks.len() };
     let mut requests = Vec::new();

@@ -109,12 +109,12 @@ fn apply(
     let mut steps = 0;
     let mut prepared = 0;
     let mut blocks = blocks.into_iter();
-    loop {
-        if prepared == 0 && executor.has_spilled() {
+    while !blocks.as_slice().is_empty() {
+        if prepared == 0 {
             prepared = look_ahead::prepare(executor, blocks.as_slice(), has_threads);
         }
-        let Some(block) = blocks.next() else { break };
-        prepared = prepared.saturating_sub(1);
+        let block = blocks.next().expect("a block is left");
+        prepared -= 1;
 
         let commands = block::decode_body(&**block.body()).expect("the body was validated when the block was decoded");
         if is_inline && executor.is_slow(&commands) {

@@ -157,8 +157,8 @@ impl SnapshotWrite {
     /// was read for that.
     fn skip_unchanged(&mut self, disk: &impl Disk) -> Option<(KeptChunk, bool)> {
         let rebase = self.rebase.as_mut()?;
-        // A state in memory encodes an unsettled chunk, which compares the two and can replace a damaged one. A state
-        // that has spilled could only encode it from the same file.
+        // A state in memory encodes an unsettled chunk again, and reads its file only for a requested snapshot. A state
+        // that has spilled could only encode it from the same file, so it verifies that instead.
         let has_spilled = self.chunks.has_spilled();
         let has = |digest| {
             let is_reusable = if has_spilled { self.existing.has(digest) } else { self.existing.is_settled(digest) };

@@ -1,8 +1,8 @@
 //! Looks up the keys of upcoming requests before they are executed. No outcome depends on it.
 //!
-//! One thread executes all calls, and on a state that has spilled, a simple call spends most of its time finding its key.
-//! That part needs no order, because the layers do not change between two seals. Several threads can therefore do it
-//! for several blocks at once, and the calls then find the results in memory.
+//! One thread executes all calls, and on a state that has spilled, a simple call spends most of its time finding its
+//! key. That part needs no order, because the layers do not change between two seals. Several threads can therefore do
+//! it for several blocks at once, and the calls then find the results in memory.
 //!
 //! Only a built-in machine can name the keys of a request without executing it.
 
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::Executor;
 use crate::machine::StateMachine;
-use crate::store::{FrozenStore, Store};
+use crate::store::FrozenStore;
 
 /// A view of a state for lookups on any thread. Drop it before the next block, or that must copy what it changes.
 #[derive(Debug)]
@@ -30,12 +30,9 @@ impl Executor {
 }
 
 impl LookAhead {
-    /// Looks up the keys of these requests. Call it within [`try_reading`](crate::try_reading).
+    /// Looks up the keys of one batch of requests. Call it within [`try_reading`](crate::try_reading).
     pub fn run(&self, requests: &[&[u8]]) {
         let Ok(instance) = self.machine.instantiate(None) else { return };
-        let store = self.store.for_look_ahead();
-        for batch in requests.chunks(Store::PREFETCH_BATCH) {
-            instance.prefetch(batch, &store);
-        }
+        instance.prefetch(requests, &self.store.for_look_ahead());
     }
 }

@@ -187,7 +187,7 @@ impl Executor {
     }
 
     /// Returns the machine's store and the system store.
-    pub(crate) fn stores(&self) -> [&Store; 2] {
+    pub(super) fn stores(&self) -> [&Store; 2] {
         [&self.store, &self.system.store]
     }
 }

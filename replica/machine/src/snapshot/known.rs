@@ -27,7 +27,7 @@ pub struct KnownBase(Arc<Table>);
 impl Executor {
     /// Returns the base of a state that has spilled, in constant time.
     pub fn known_base(&self) -> Option<KnownBase> {
-        self.stores()[0].freeze().base().map(KnownBase)
+        self.store().freeze().base().map(KnownBase)
     }
 }
 
