@@ -22,7 +22,7 @@ use lockstep_types::codec::Writer;
 use lockstep_types::limits::FORMAT_VERSION;
 use lockstep_wal::{Disk, Options, WalId};
 
-#[path = "../../../replica/wal/tests/common/mod.rs"]
+#[path = "../../../replica/wal/tests/wal/common.rs"]
 mod common;
 
 use common::{Batch, Image, MemDisk, open_with};

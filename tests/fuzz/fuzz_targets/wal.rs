@@ -12,7 +12,7 @@ use std::sync::{Arc, LazyLock};
 use lockstep_fuzz::fuzz_target;
 use lockstep_wal::{BatchSeq, OpenError, RecoveredRecord, read_damaged, truncate_at};
 
-#[path = "../../../replica/wal/tests/common/mod.rs"]
+#[path = "../../../replica/wal/tests/wal/common.rs"]
 mod common;
 
 use common::{Batch, ID, Image, MemDisk, SECTOR, log_of, open, sized_batch};

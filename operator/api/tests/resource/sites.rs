@@ -4,7 +4,7 @@ use lockstep_api::resource::{ReplicatedService, parse, validate_update};
 use lockstep_api::rules::site;
 use lockstep_api::status::Member;
 
-const KV: &str = include_str!("../../../examples/kv.yaml");
+const KV: &str = include_str!("../../../../examples/kv.yaml");
 const SITE: &str = "  tls: {clients: Required, secrets: {replica: r, admin: a}, serviceName: shop/kv}
   site:
     name: a

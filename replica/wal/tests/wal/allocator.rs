@@ -1,7 +1,4 @@
 //! Tests of segment allocation on a separate thread while the writer commits.
-#![allow(missing_docs)]
-
-mod common;
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -9,8 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use common::{Batch, DiskFault, ID, MemDisk, Opened, SMALL, batch, log_of, open, open_with};
 use lockstep_wal::{Allocator, CommitError, CompactionStats, Disk};
+
+use crate::common::{Batch, DiskFault, ID, MemDisk, Opened, SMALL, batch, log_of, open, open_with};
 
 fn one_block_batches(count: u8) -> Vec<Batch> {
     (1..=count).map(batch).collect()

@@ -1,14 +1,12 @@
 //! Tests of the correction of flipped bits in a damaged batch.
-#![allow(missing_docs)]
-
-mod common;
 
 use std::sync::Arc;
 
-use common::{
+use lockstep_wal::{BatchPlace, CORRECTED_PAYLOAD_MAX, Gap, Loss, Options, RecoveredRecord, Replay, read_damaged};
+
+use crate::common::{
     BLOCK, Batch, DATA_AT, ID, Image, MemDisk, SMALL, TRAILER, batch, changed, log_of, open, open_with, sized_batch,
 };
-use lockstep_wal::{BatchPlace, CORRECTED_PAYLOAD_MAX, Gap, Loss, Options, RecoveredRecord, Replay, read_damaged};
 
 const SEGMENT: &str = "wal-000000000001.log";
 

@@ -1,16 +1,14 @@
 //! Tests of compaction and segment recycling, including crashes during both.
-#![allow(missing_docs)]
-
-mod common;
 
 use std::sync::Arc;
 
-use common::{
+use lockstep_wal::{CommitError, CompactionStats, Fault, FileDisk, OpenError, Options, SPARES};
+use proptest::prelude::*;
+
+use crate::common::{
     BLOCK, Batch, DATA_AT, DiskFault, ID, Image, MemDisk, Opened, SECTOR, SMALL, TRAILER, batch, changed, log_of, open,
     open_err, open_with, sized_batch,
 };
-use lockstep_wal::{CommitError, CompactionStats, Fault, FileDisk, OpenError, Options, SPARES};
-use proptest::prelude::*;
 
 /// Returns batches of one block each, so that four fill a segment.
 fn one_block_batches(count: u8) -> Vec<Batch> {
@@ -138,7 +136,7 @@ fn compaction_keeps_segment_before_empty_active_one() {
 fn compaction_accounts_for_prepared_batches() {
     let (disk, mut opened) = opened_log(3);
     let prepare = |opened: &mut Opened<MemDisk>, number| {
-        opened.wal.prepare(common::records(&batch(number)), metadata(number)).unwrap().0
+        opened.wal.prepare(crate::common::records(&batch(number)), metadata(number)).unwrap().0
     };
     let ahead: Vec<_> = (4..=9).map(|number| prepare(&mut opened, number)).collect();
     // The writer is still in segment 1, while the last prepared batch is in segment 3.
@@ -256,9 +254,9 @@ fn dropped_batch_is_reported_but_old_contents_of_a_recycled_segment_are_not() {
 
     // A power cut loses the marker of batch 18, and a bit flips in any field of that batch.
     for byte in 0..200 {
-        let disk = common::changed(&image, "wal-000000000005.log", |file| {
-            file[common::SEAL_AT + (1 + 18 % 4) * common::BLOCK..][..common::BLOCK].fill(0);
-            file[common::DATA_AT + common::BLOCK + byte] ^= 1;
+        let disk = crate::common::changed(&image, "wal-000000000005.log", |file| {
+            file[crate::common::SEAL_AT + (1 + 18 % 4) * crate::common::BLOCK..][..crate::common::BLOCK].fill(0);
+            file[crate::common::DATA_AT + crate::common::BLOCK + byte] ^= 1;
         });
         let opened = open(&disk).unwrap();
         assert_eq!(opened.assert_prefix_without(&written, batches_below(3)), 17);

@@ -1,12 +1,11 @@
 //! Tests that resolving a ticket never reports a wrong outcome or that of another request.
 
-mod fake;
-
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use fake::{Replica, Service, genesis};
 use lockstep_client::{Client, ClientError, ClientOptions, Ticket};
+
+use crate::fake::{Replica, Service, genesis};
 
 /// Returns a client and the ticket of a write that was executed but whose responses were all lost.
 async fn unknown_write(service: &Service, replica: &Replica) -> (Client, Ticket) {

@@ -1,19 +1,18 @@
 //! Tests of calls, watches and code uploads against a fake service over real gRPC.
 
-mod fake;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fake::pages::Page;
-use fake::{Replica, STREAMS_MAX, Service, TOKEN, genesis};
 use lockstep_client::{
     Activation, AdminClient, AdminError, Client, ClientError, ClientOptions, Code, CodeId, CodeLimits, Failure,
     FailureCode, MachineError, Routes, WatchError, WatchOptions,
 };
 use lockstep_types::kv::{KvReply, KvRequest};
+
+use crate::fake::pages::Page;
+use crate::fake::{Replica, STREAMS_MAX, Service, TOKEN, genesis};
 
 const SHORT: Duration = Duration::from_millis(300);
 

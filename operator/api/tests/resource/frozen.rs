@@ -68,7 +68,7 @@ fn released_type_generates_the_current_crd() {
 
 #[test]
 fn released_type_decodes_a_stored_wasm_resource() {
-    let current = resource::parse(include_str!("../../../examples/bank.yaml")).expect("the example");
+    let current = resource::parse(include_str!("../../../../examples/bank.yaml")).expect("the example");
     let stored = serde_json::to_value(current).expect("JSON");
     let released: ReplicatedService = serde_json::from_value(stored).expect("a ReplicatedService");
     assert_eq!(released.spec.state_machine.builtin, resource::WASM);

@@ -1,18 +1,17 @@
 //! Tests of the library's TLS connections. A proxy terminates TLS in front of each fake replica.
 
-mod fake;
-
 use std::net::SocketAddr;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use fake::{Replica, Service, genesis};
 use lockstep_client::tls::{Authority, Certificates, Identity, Pem, Port, Role, ServiceName, Validity};
 use lockstep_client::{AdminClient, Client, ClientError, ClientOptions, Health, Routes, WatchOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
+
+use crate::fake::{Replica, Service, genesis};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,15 +1,13 @@
 //! Tests of [`FileDisk`] on a real file system.
-#![allow(missing_docs)]
-
-mod common;
 
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use common::{Batch, ID, SMALL, open_with, sized_batch};
 use lockstep_wal::{Disk, DiskError, FileDisk, Record};
+
+use crate::common::{Batch, ID, SMALL, open_with, sized_batch};
 
 #[test]
 fn log_survives_reopening() {

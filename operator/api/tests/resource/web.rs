@@ -3,7 +3,7 @@
 use lockstep_api::resource::parse;
 use lockstep_api::rules::web;
 
-const KV: &str = include_str!("../../../examples/kv.yaml");
+const KV: &str = include_str!("../../../../examples/kv.yaml");
 
 fn errors(settings: &str) -> Vec<String> {
     let wasm = KV.replace("builtin: KeyValue", &format!("wasm: {{sha256: {}}}", "a".repeat(64)));

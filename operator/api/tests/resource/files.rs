@@ -6,7 +6,7 @@ use lockstep_api::resource::{self, ReplicatedService};
 use lockstep_api::rules;
 use serde_json::{Value, json};
 
-const KV: &str = include_str!("../../../examples/kv.yaml");
+const KV: &str = include_str!("../../../../examples/kv.yaml");
 const OTHER: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: other}\ndata: {size: .inf}\n";
 
 fn with(fields: &str) -> String {

@@ -1,17 +1,15 @@
 //! Tests of corrupt logs. After damage to one place, a log either opens with every committed batch or fails to open. It
 //! never panics.
-#![allow(missing_docs)]
-
-mod common;
 
 use std::sync::Arc;
 
-use common::{
+use lockstep_wal::{Fault, OpenError, SegmentCheck, WalId, read_damaged, truncate_at};
+use proptest::prelude::*;
+
+use crate::common::{
     BLOCK, Batch, DATA_AT, ID, Image, MemDisk, SEAL_AT, SECTOR, batch, changed, log_of, near_content, open, open_err,
     open_with, small_log,
 };
-use lockstep_wal::{Fault, OpenError, SegmentCheck, WalId, read_damaged, truncate_at};
-use proptest::prelude::*;
 
 /// Asserts that the log either opens with all `batches` or fails to open. Returns true if it opened.
 fn assert_all_or_error(disk: &Arc<MemDisk>, batches: &[Batch], what: &dyn Fn() -> String) -> bool {
@@ -355,7 +353,7 @@ fn log_of_foreign_service_or_replica_is_refused() {
     let before = image.clone();
     for id in [WalId { service: [1; 16], ..ID }, WalId { replica: [1; 16], ..ID }] {
         let disk = MemDisk::of(image.clone());
-        let error = open_with(&disk, id, common::SMALL).map(|_| ()).unwrap_err();
+        let error = open_with(&disk, id, crate::common::SMALL).map(|_| ()).unwrap_err();
         assert!(matches!(error, OpenError::Foreign { .. }));
         assert_eq!(
             error.to_string(),

@@ -1,14 +1,12 @@
 //! Tests of normal operation: appending, reading and reopening.
-#![allow(missing_docs)]
-
-mod common;
 
 use bytes::Bytes;
-use common::{
-    BLOCK, Batch, DATA_AT, ID, MemDisk, SMALL, TRAILER, batch, log_of, open, open_with, records, sized_batch,
-};
 use lockstep_wal::{Disk, MAX_METADATA, OpenError, Options, PrepareError, RECORD_OVERHEAD, Record, Wal};
 use proptest::prelude::*;
+
+use crate::common::{
+    BLOCK, Batch, DATA_AT, ID, MemDisk, SMALL, TRAILER, batch, log_of, open, open_with, records, sized_batch,
+};
 
 #[test]
 fn empty_directory_becomes_an_empty_log() {

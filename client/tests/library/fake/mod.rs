@@ -2,8 +2,6 @@
 //!
 //! Each server has its own runtime so that a test can kill it, and its own proxy so that a test can make it vanish.
 
-#![allow(dead_code)]
-
 mod machine;
 pub mod pages;
 

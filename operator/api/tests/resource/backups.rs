@@ -4,7 +4,7 @@ use lockstep_api::backup::{self, BackupSpec, ReplicatedServiceBackup};
 use lockstep_api::resource::{self, ReplicatedService, RestorePhase};
 use lockstep_api::rules::backup as rules;
 
-const KV: &str = include_str!("../../../examples/kv.yaml");
+const KV: &str = include_str!("../../../../examples/kv.yaml");
 const STORE: &str = "store: {volume: {claimName: backups}}";
 
 fn with(field: &str) -> Result<ReplicatedService, Vec<String>> {
@@ -21,7 +21,7 @@ fn with_role(fields: &str, role: &str) -> String {
 
 #[test]
 fn example_with_a_manual_backup_is_accepted_without_warnings() {
-    let parsed = resource::parse_file(include_str!("../../../examples/backup.yaml"), None).expect("the example");
+    let parsed = resource::parse_file(include_str!("../../../../examples/backup.yaml"), None).expect("the example");
     assert!(parsed.service.spec.backup.is_some_and(|backup| backup.archive));
     assert_eq!(parsed.warnings, [""; 0]);
 }
@@ -139,7 +139,7 @@ fn existing_service_accepts_only_a_restore_of_the_newest_state() {
 
 #[test]
 fn existing_byzantine_service_accepts_a_manual_restore() {
-    let example = include_str!("../../../examples/byzantine.yaml");
+    let example = include_str!("../../../../examples/byzantine.yaml");
     let [old, new] = ["", "  restore: {manual: true}\n"].map(|field| {
         let mut resource = resource::parse(&format!("{example}{field}")).expect("valid");
         resource.status.get_or_insert_default().genesis = Some("01".to_owned());

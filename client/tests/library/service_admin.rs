@@ -1,13 +1,12 @@
 //! Tests of the failover and the retries of `ServiceAdmin`, against a fake service over real gRPC.
 
-mod fake;
-
 use std::sync::Arc;
 use std::time::Duration;
 
-use fake::{Replica, Service, TOKEN, genesis, replica_id};
 use lockstep_client::{AdminErrorKind, ClientError, ClientOptions, Code, ServiceAdmin, ServiceAdminError};
 use lockstep_types::{Change, Epoch, Slot};
+
+use crate::fake::{Replica, Service, TOKEN, genesis, replica_id};
 
 /// Long enough that a test which waits for it has failed.
 const LONG_TIMEOUT: Duration = Duration::from_secs(600);

@@ -3,8 +3,8 @@
 use lockstep_api::resource::{self, ReplicatedService};
 use lockstep_api::rules::{self, Rule};
 
-const EXAMPLE: &str = include_str!("../../../examples/etcd.yaml");
-const KV: &str = include_str!("../../../examples/kv.yaml");
+const EXAMPLE: &str = include_str!("../../../../examples/etcd.yaml");
+const KV: &str = include_str!("../../../../examples/kv.yaml");
 
 fn with(field: &str, value: &str) -> Result<ReplicatedService, Vec<String>> {
     resource::parse(&format!("{}  etcd: {{{field}: '{value}'}}\n", KV.replace("KeyValue", "Etcd")))
@@ -31,7 +31,7 @@ fn byzantine_model_is_refused() {
 
 #[test]
 fn settings_need_the_machine() {
-    for other in [KV, include_str!("../../../examples/bank.yaml")] {
+    for other in [KV, include_str!("../../../../examples/bank.yaml")] {
         assert_eq!(resource::parse(&format!("{other}  etcd: {{}}\n")), violates("spec.etcd", rules::ETCD_SETTINGS));
     }
 }

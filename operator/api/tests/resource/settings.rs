@@ -4,7 +4,7 @@
 use lockstep_api::resource::{self, ReplicatedService, Status};
 use lockstep_api::rules;
 
-const EXAMPLE: &str = include_str!("../../../examples/kv.yaml");
+const EXAMPLE: &str = include_str!("../../../../examples/kv.yaml");
 
 fn with(field: &str) -> Result<ReplicatedService, Vec<String>> {
     resource::parse(&format!("{EXAMPLE}\n  {field}\n"))

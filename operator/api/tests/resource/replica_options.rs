@@ -3,7 +3,7 @@
 use lockstep_api::replica_options::{ReplicaOption, ReplicaOptions};
 use lockstep_api::resource::{self, FaultModel, Spec};
 
-const EXAMPLE: &str = include_str!("../../../examples/kv.yaml");
+const EXAMPLE: &str = include_str!("../../../../examples/kv.yaml");
 
 fn spec(fields: &[&str]) -> Spec {
     let yaml = format!("{}\n  {}\n", EXAMPLE.replace("KeyValue", "Etcd"), fields.join("\n  "));

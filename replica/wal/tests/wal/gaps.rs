@@ -1,16 +1,14 @@
 //! Tests of a corrupt log: reading past its damage, and truncating it if its end is lost.
-#![allow(missing_docs)]
-
-mod common;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use common::{
+use lockstep_wal::{Gap, Loss, OpenError, RecoveredRecord, Replay, SegmentCheck, Wal, read_damaged, truncate_at};
+
+use crate::common::{
     BLOCK, Batch, DATA_AT, ID, Image, MemDisk, Opened, SEAL_AT, SECTOR, SMALL, batch, changed, log_of, near_content,
     open, open_err, small_log,
 };
-use lockstep_wal::{Gap, Loss, OpenError, RecoveredRecord, Replay, SegmentCheck, Wal, read_damaged, truncate_at};
 
 const FIRST: &str = "wal-000000000001.log";
 const SECOND: &str = "wal-000000000002.log";

@@ -1,13 +1,12 @@
 //! Tests of admin and health calls against a fake service over real gRPC.
 
-mod fake;
-
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use fake::{Replica, Service, TOKEN, genesis, replica_id};
 use lockstep_client::{AdminClient, AdminError, Code, Health, NotReadyCode, Role, Routes, health};
 use lockstep_types::{Change, Epoch, Height, Slot};
+
+use crate::fake::{Replica, Service, TOKEN, genesis, replica_id};
 
 #[tokio::test]
 async fn status_of_a_replica_is_typed() {

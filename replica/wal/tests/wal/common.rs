@@ -1,5 +1,5 @@
 //! Test support: an in-memory disk that can crash and fail, and helpers that build small logs on it.
-#![allow(dead_code, missing_docs, reason = "each test binary uses only some of the helpers")]
+#![allow(dead_code, missing_docs, reason = "the fuzzers use only some of the helpers")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,19 +1,18 @@
 //! Tests of the client against a fake service over real gRPC: failover, lost responses and errors.
 
-mod fake;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use fake::{Replica, Service, genesis};
 use lockstep_client::{
     CasOutcome, Client, ClientError, ClientOptions, Compare, Entry, Expected, KvOperation, OperationReply, Resolution,
     Routes, Scan, Transaction, TransactionReply, Versioned,
 };
 use lockstep_types::ServiceId;
 use lockstep_types::kv::KvRequest;
+
+use crate::fake::{Replica, Service, genesis};
 
 fn service(replicas: u8) -> (Arc<Service>, Vec<Replica>) {
     let service = Service::new(genesis());

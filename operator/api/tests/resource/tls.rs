@@ -4,7 +4,7 @@ use lockstep_api::resource::{self, ReplicatedService, TlsSettings};
 use lockstep_api::rules;
 
 fn with(field: &str) -> Result<ReplicatedService, Vec<String>> {
-    resource::parse(&format!("{}\n  {field}\n", include_str!("../../../examples/kv.yaml")))
+    resource::parse(&format!("{}\n  {field}\n", include_str!("../../../../examples/kv.yaml")))
 }
 
 #[test]
@@ -14,7 +14,7 @@ fn empty_settings_are_the_defaults() {
 
 #[test]
 fn production_example_requires_tls() {
-    let tls = resource::parse(include_str!("../../../examples/production.yaml")).expect("valid").spec.tls;
+    let tls = resource::parse(include_str!("../../../../examples/production.yaml")).expect("valid").spec.tls;
     assert_eq!(tls.map(|tls| tls.clients), Some(resource::TlsMode::Required));
 }
 

@@ -92,6 +92,6 @@ fn code_can_change_but_the_kind_of_machine_cannot() {
 
 #[test]
 fn parser_of_the_released_type_does_not_drop_the_code() {
-    let errors = lockstep_api::parse(include_str!("../../../examples/bank.yaml")).expect_err("it has no such field");
+    let errors = lockstep_api::parse(include_str!("../../../../examples/bank.yaml")).expect_err("it has no such field");
     assert_eq!(errors, ["this program does not support spec.stateMachine.wasm"]);
 }

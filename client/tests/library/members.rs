@@ -1,12 +1,11 @@
 //! Tests that a client tracks membership changes.
 
-mod fake;
-
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use fake::{Replica, Service, genesis};
 use lockstep_client::{Client, ClientOptions};
+
+use crate::fake::{Replica, Service, genesis};
 
 /// An upper bound for slow machines. A passing test never waits this long.
 const TIMEOUT: Duration = Duration::from_secs(30);

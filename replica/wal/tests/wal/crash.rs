@@ -1,14 +1,12 @@
 //! Tests of crashes and disk failures. At worst, a crash loses the batch whose commit had not returned.
-#![allow(missing_docs)]
 
-mod common;
+use lockstep_wal::{CommitError, IoFailure, truncate_at};
+use proptest::prelude::*;
 
-use common::{
+use crate::common::{
     BLOCK, Batch, DATA_AT, DiskFault, ID, Image, MemDisk, SEAL_AT, SECTOR, batch, changed, log_of, open, open_err,
     sized_batch,
 };
-use lockstep_wal::{CommitError, IoFailure, truncate_at};
-use proptest::prelude::*;
 
 /// Appends until an operation fails. Returns the number of commits that succeeded.
 fn append_until_crash(disk: &std::sync::Arc<MemDisk>, batches: &[Batch]) -> usize {
@@ -146,7 +144,7 @@ fn late_sectors_of_discarded_batch_are_ignored() {
     // A two-block batch 2 is torn in its first sector and discarded. Its second block reaches the disk late.
     let disk = log_of(&[batch(1)]);
     let mut opened = open(&disk).unwrap();
-    let (prepared, _) = opened.wal.prepare(common::records(&sized_batch(2, 5000)), "".into()).unwrap();
+    let (prepared, _) = opened.wal.prepare(crate::common::records(&sized_batch(2, 5000)), "".into()).unwrap();
     opened.writer.commit(&prepared).unwrap();
     let with_second = disk.killed();
     let disk = log_of(&[batch(1), batch(9)]);
@@ -169,7 +167,7 @@ fn batch_from_another_history_is_discarded() {
     // batch 4, which also has the wrong number and offset.
     for (from, to) in [(2, 2), (3, 2)] {
         let (from, to) = (DATA_AT + from * BLOCK, DATA_AT + to * BLOCK);
-        let disk = common::changed(&image, name, |file| {
+        let disk = crate::common::changed(&image, name, |file| {
             file[to..to + BLOCK].copy_from_slice(&other[name][from..from + BLOCK]);
         });
         let opened = open(&disk).unwrap();
