@@ -212,8 +212,8 @@ impl Checkers {
         let height = manifest.block.height.get() as usize;
         let known = self.log.get(height - 1).map(|entry| (entry.block, entry.digest));
         // A restored copy may date from a time when the state was tainted.
-        let ReplicaHistory { tainted, lost, .. } = self.replicas[replica];
-        let may_be_wrong = tainted || lost.is_some();
+        let ReplicaHistory { tainted, ever_tainted, lost, .. } = self.replicas[replica];
+        let may_be_wrong = tainted || (ever_tainted && lost.is_some());
         let is_committed = known.is_some_and(|(block, _)| block == manifest.block);
         // The correct digest is unknown while only tainted replicas have applied the block.
         let correct_digest = known.and_then(|(_, digest)| digest);
@@ -332,6 +332,8 @@ impl Checkers {
         let durable = self.replay(replica, disk.synced_copy(), counters)?;
         self.replicas[replica].corrupt_log = Some(durable.head());
         self.replicas[replica].was_damaged = true;
+        let files = disk.list().expect("the simulated disk lists its files");
+        self.replicas[replica].suspect_log_files.extend(files.into_iter().filter(|file| is_log_file(file)));
         self.replayed[replica] = None;
         Ok(())
     }
@@ -344,9 +346,10 @@ impl Checkers {
         intact: &SimDisk,
         counters: &mut Counters,
     ) -> Result<(), Violation> {
-        // Without a manifest, the log may have no base.
-        let affects_log = lockstep_wal::is_segment(file) || is_manifest(file);
-        if affects_log && !self.has_corrupt_log(replica) {
+        if is_log_file(file) {
+            self.replicas[replica].suspect_log_files.insert(file.to_owned());
+        }
+        if is_log_file(file) && !self.has_corrupt_log(replica) {
             self.on_log_corrupted(replica, intact, counters)?;
             // A fetched snapshot that the log has not recorded yet is nothing that the replica owes.
             let metadata = lockstep_wal::read(intact, &self.ids[replica], &mut |_| {}).expect("the log was intact");
@@ -370,9 +373,24 @@ impl Checkers {
         Ok(())
     }
 
-    /// Returns whether a replica's log has been damaged at any time. The damage stays until it is compacted.
+    /// Returns whether a replica's log has been damaged at any time.
     pub fn was_log_damaged(&self, replica: usize) -> bool {
         self.replicas[replica].was_damaged
+    }
+
+    /// Returns whether a damaged segment or manifest may remain. A repair leaves a segment as it is until compaction.
+    pub fn has_suspect_log_files(&self, replica: usize) -> bool {
+        !self.replicas[replica].suspect_log_files.is_empty()
+    }
+
+    /// Forgets the suspect files that are gone, and that no power cut can bring back.
+    pub fn forget_removed_log_files(&mut self, replica: usize, disk: &SimDisk) {
+        if !self.has_suspect_log_files(replica) {
+            return;
+        }
+        let mut files = disk.list().expect("the simulated disk lists its files");
+        files.extend(disk.synced_copy().list().expect("the simulated disk lists its files"));
+        self.replicas[replica].suspect_log_files.retain(|file| files.contains(file));
     }
 
     /// Returns the owner of a replica's log.
@@ -630,4 +648,9 @@ fn decode_hard_state(metadata: Bytes) -> Result<(View, View), String> {
         Ok::<_, lockstep_types::DecodeError>((reader.view("Timeout")?, reader.view("Lead")?))
     };
     decode_hard_state().map_err(|error| format!("the batch metadata does not decode: {error}"))
+}
+
+/// Returns whether damage to a file affects the log. Without a manifest, the log may have no base.
+fn is_log_file(file: &str) -> bool {
+    lockstep_wal::is_segment(file) || is_manifest(file)
 }

@@ -36,12 +36,13 @@ impl Checkers {
     }
 
     /// Returns whether `digest` is correct for `height`. Also returns true if the correct digest is not known yet, or
-    /// if the replica's disk was lost or rolled back.
+    /// if the replica's disk may have been rolled back to a tainted state.
     pub fn agrees(&self, replica: usize, height: Height, digest: Digest) -> bool {
         let Some(entry) = self.applied_at(height) else { return true };
         let Some(correct) = entry.digest else { return true };
-        // A restored copy may date from a time when the state was tainted.
-        digest == correct || self.replicas[replica].lost.is_some()
+        let history = &self.replicas[replica];
+        let may_be_tainted_copy = history.lost.is_some() && history.ever_tainted;
+        digest == correct || may_be_tainted_copy
     }
 
     /// Checks the digest of a block that has been applied before, by this replica or another.
@@ -114,19 +115,17 @@ impl Checkers {
         };
         // The wrong state was either this replica's or that of the peer it disagreed with.
         let key = |wrong: usize| KeyValueWithFaults::key(&slot(wrong).to_string(), false);
+        // An inexact report names the block of the flip or a later one.
+        let fits_block = |flipped: Height| if *exact { flipped == *named_block } else { flipped <= *named_block };
         let fits_report = |wrong: &usize| {
             let Some(history) = self.replicas.get(*wrong) else { return false };
-            // The checker learns the height of a flip only from a second digest for the same block.
-            let fits_block = !exact || history.flipped.is_none_or(|flipped| flipped == *named_block);
             let fits_key = named_key.as_ref().is_none_or(|named| *named == key(*wrong));
-            history.ever_tainted && fits_block && fits_key
+            // The checker learns the height of a flip only from a second digest for the same block.
+            history.ever_tainted && history.flipped.is_none_or(fits_block) && fits_key
         };
         // Both may be tainted: one replica's flip can be pending while it investigates the other's. Prefer the one
         // whose bit has flipped.
-        let has_flipped = |wrong: &usize| {
-            let Some(flipped) = self.replicas[*wrong].flipped else { return false };
-            if *exact { flipped == *named_block } else { flipped <= *named_block }
-        };
+        let has_flipped = |wrong: &usize| self.replicas[*wrong].flipped.is_some();
         let suspects: Vec<usize> = [replica, index_of(*peer)].into_iter().filter(fits_report).collect();
         let wrong = suspects.iter().copied().find(has_flipped).or(suspects.first().copied());
         require!(

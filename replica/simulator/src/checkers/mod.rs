@@ -151,6 +151,8 @@ struct ReplicaHistory {
     indexed_blocks: BTreeMap<String, Vec<(BlockRef, Digest)>>,
     /// Whether its log has ever been corrupted.
     was_damaged: bool,
+    /// The segments and manifests that existed when its log was corrupted, until they are removed.
+    suspect_log_files: BTreeSet<String>,
     /// Whether the simulator has requested a bit flip in its state and the replica has not yet reported the repair.
     tainted: bool,
     /// Whether it has ever been tainted.
@@ -475,13 +477,19 @@ impl Checkers {
     /// Checks that the heights and the view that a replica reports after a step never go back, and that its digest is
     /// correct. The digest of a `fenced` replica is not checked, because it may have restarted with its old state.
     pub fn on_progress(&mut self, replica: usize, progress: &Progress, fenced: bool) -> Result<(), Violation> {
+        let me = slot(replica);
+        let Progress { role, view, head, committed, applied, digest, snapshots: _, divergences: _, scrubbing: _ } =
+            progress;
+        let may_be_wrong = fenced || self.replicas[replica].tainted;
+        require!(
+            may_be_wrong || self.agrees(replica, *applied, *digest),
+            "equal digest at equal height",
+            "{me} has {digest} at {applied}"
+        );
         // A rolled-back replica has gone back through no fault of its own. Its peers must refuse it instead.
         if self.replicas[replica].lost.is_some() {
             return Ok(());
         }
-        let me = slot(replica);
-        let Progress { role, view, head, committed, applied, digest, snapshots: _, divergences: _, scrubbing: _ } =
-            progress;
         require!(
             applied <= committed && committed <= head,
             "applied ≤ committed ≤ head",
@@ -505,12 +513,6 @@ impl Checkers {
         );
         history.committed = *committed;
         history.view = *view;
-        let may_be_wrong = fenced || history.tainted;
-        require!(
-            may_be_wrong || self.agrees(replica, *applied, *digest),
-            "equal digest at equal height",
-            "{me} has {digest} at {applied}"
-        );
         Ok(())
     }
 

@@ -83,8 +83,9 @@ impl Checkers {
         mut configs: impl Iterator<Item = &'a Configuration>,
     ) -> Result<(), Violation> {
         let has_confirmed = |config: &Configuration| {
-            // A single voter is a majority without any reply.
-            if config.voters().len() == 1 {
+            // A single voter is a majority without any reply, provided that it is the leader.
+            let mut possible_views = self.leaders.range(view..).map(|(led, _)| *led).chain([view]);
+            if possible_views.any(|led| is_majority(config, &BTreeSet::from([led.leader]))) {
                 return true;
             }
             for (view, replies) in self.evidence.heartbeat_replies.range(view..).rev() {

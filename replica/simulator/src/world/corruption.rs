@@ -209,13 +209,24 @@ impl World {
     pub(super) fn check_scrubbing(&mut self, replica: usize, counters: ScrubbingCounters) -> Result<(), Violation> {
         let before = std::mem::replace(&mut self.hosts[replica].scrubbing, counters);
         self.counters.add_many(Kind::Scrubbed, counters.checked - before.checked);
-        if counters.damaged == before.damaged {
-            return Ok(());
+        if counters.damaged != before.damaged {
+            self.check_scrubbed_damage(replica, counters.damaged)?;
         }
-        let disk = &self.hosts[replica].disk;
+        // The scrubber checks one file at a time, so its next check cannot have read a file that is gone by now.
+        if counters.checked != before.checked {
+            self.checkers.forget_removed_log_files(replica, &self.hosts[replica].disk);
+        }
+        Ok(())
+    }
+
+    fn check_scrubbed_damage(&self, replica: usize, reports: u64) -> Result<(), Violation> {
+        let host = &self.hosts[replica];
+        let disk = &host.disk;
         // A misdirected read explains only one report.
-        let is_misread = disk.has_misread() && counters.damaged == 1;
-        let was_corrupted = self.checkers.corrupt_chunk(replica).is_some() || self.checkers.was_log_damaged(replica);
+        let is_misread = disk.has_misread() && reports == 1;
+        let may_have_restored_damage = host.was_restored && self.checkers.was_log_damaged(replica);
+        let has_log_damage = self.checkers.has_suspect_log_files(replica) || may_have_restored_damage;
+        let was_corrupted = has_log_damage || self.checkers.corrupt_chunk(replica).is_some();
         require!(
             disk.has_failed() || is_misread || was_corrupted || disk.has_bad_sector(),
             "no errors on a healthy disk",
