@@ -1,6 +1,6 @@
-//! The canary: the simulator must find one planted bug in every run of `make test`.
+//! Follows a planted bug from the simulator's report through the printed command that replays and shrinks it.
 //!
-//! If it cannot find a known bug, its passing runs mean nothing. `make planted` tests all planted bugs.
+//! This needs the build of `make planted`. In `make test`, the controls of `seeds.rs` show that the checkers can fail.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +8,7 @@ use std::process::Command;
 /// The seeds within which the bug must be found. Most of them find it.
 const SEEDS: &str = "0..10";
 
-/// Runs a replay command without optimisation, asserts that it reports a violation, and returns its standard error.
+/// Runs a replay command, asserts that it reports a violation, and returns its standard error.
 fn failure(command: &str) -> String {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut arguments = command.split_whitespace();
@@ -19,7 +19,7 @@ fn failure(command: &str) -> String {
     {
         make.env_remove(inherited);
     }
-    make.args(arguments).arg("PROFILE=demo").env("CARGO_INCREMENTAL", "1").env("LC_ALL", "C");
+    make.args(arguments).env("LC_ALL", "C");
     let output = make.current_dir(workspace).output().expect("make runs");
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success(), "{command} found no violation; its output was:\n{text}");
@@ -43,7 +43,7 @@ fn property(violation: &str) -> &str {
 }
 
 #[test]
-#[ignore = "needs a build of its own: tests/run simulator"]
+#[ignore = "needs a build of its own: tests/run planted"]
 fn planted_ack_before_sync_is_found_and_shrunk() {
     let text = failure(&format!("make simulate SEEDS={SEEDS} SHORT=1 PLANTED=ack-before-sync"));
     let (_, violation, replay) = verdict(&text);
