@@ -56,12 +56,9 @@ def _construct(kind: Any, text: str) -> object:
 
 
 def _from_iso(kind: Any, text: str) -> object:
-    # Python 3.10 reads only what `isoformat` writes.
-    text = _FRACTION.sub(lambda fraction: fraction[0].ljust(7, "0")[:7], text)
-    return kind.fromisoformat(text.upper().replace("Z", "+00:00"))
+    return kind.fromisoformat(text.upper())
 
 
-_FRACTION = re.compile(r"\.\d+")
 _DATE = r"\d{4}-\d\d-\d\d"
 _CLOCK = r"([01]\d|2[0-3]):[0-5]\d"
 _TIME = rf"{_CLOCK}(:\d\d(\.\d+)?)?(Z|[+-]{_CLOCK}(:[0-5]\d)?)?"
