@@ -9,7 +9,7 @@ use lockstep_types::outbox::Answer;
 use lockstep_types::{CodeId, CodeLimits, Failure, FailureCode};
 
 use crate::probe::Call;
-use crate::reference::Reference;
+use crate::reference::{Input, Reference};
 use crate::requests::{Action, Requests};
 use crate::text::{Excerpt, phase};
 
@@ -414,6 +414,12 @@ impl Report {
             ));
         } else if succeeded < 2 {
             self.warn("fewer than two requests succeeded, which is too few to find state in a global variable".into());
+        } else if !has_requests_that_share_an_instance(reference) {
+            self.warn(
+                "a @wait separates all requests that succeeded, which hides state in a global variable; send two of \
+                 them without one in between"
+                    .into(),
+            );
         }
 
         if let Some(first) = self.messages.first()
@@ -444,6 +450,15 @@ impl Report {
             self.warnings.push(warning);
         }
     }
+}
+
+/// Returns whether a replica can execute two successful requests in one block. A wait ends the block and its instance.
+fn has_requests_that_share_an_instance(reference: &Reference<'_>) -> bool {
+    let mut between_waits = reference.entries.split(|entry| matches!(entry.input, Input::Tick(_)));
+    between_waits.any(|entries| {
+        let calls = entries.iter().flat_map(|entry| &entry.calls);
+        calls.filter(|call| call.kind == CallKind::Request && call.result.is_ok()).count() >= 2
+    })
 }
 
 /// Returns whether the machine answered a client with an error of its own, which is ordinary behaviour.

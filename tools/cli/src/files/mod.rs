@@ -6,6 +6,7 @@ pub mod keys;
 pub mod module;
 pub mod new_file;
 pub mod resource;
+pub mod sources;
 pub mod trust;
 
 use std::path::Path;

@@ -154,6 +154,7 @@ fn weak_requests_get_a_warning() {
     let rejected = &run("unknown; unknown").warnings[0];
     assert!(rejected.starts_with("the machine rejected every request") && rejected.ends_with(": unknown request)"));
     assert!(run("unknown; add 1").warnings[0].starts_with("fewer than two requests succeeded"));
+    assert!(run("add 1; @wait 1s; unknown; add 2").warnings[0].starts_with("a @wait separates all requests"));
     assert!(run("timer a; add 1; @wait 999ms").warnings[0].starts_with("the machine set timers, but none fired"));
     assert!(run("timer a; add 1; @wait 1s").warnings.is_empty());
 }

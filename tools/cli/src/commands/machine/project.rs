@@ -12,7 +12,9 @@ use serde_json::json;
 use crate::CliError;
 use crate::files::module::{self, Target};
 use crate::files::resource::read_service;
+use crate::files::sources::modified_after_build;
 use crate::output::Output;
+use crate::text::one_line;
 
 /// The name of a project's resource file.
 pub const RESOURCE: &str = "service.yaml";
@@ -143,7 +145,8 @@ fn explain(error: Error) -> CliError {
     }
 }
 
-/// Returns the module of the project in the current directory, which is the one that its resource names.
+/// Returns the module of the project in the current directory, which is the one that its resource names. It warns if
+/// the source has changed since the build.
 ///
 /// # Errors
 /// Fails if there is no project, or it has not been built.
@@ -154,7 +157,13 @@ pub fn module_file() -> Result<PathBuf, CliError> {
         )));
     };
     let resource = Path::new(RESOURCE);
-    Ok(module::find(resource, target.id, &module::modules_next_to(resource))?.0)
+    let (path, _) = module::find(resource, target.id, &module::modules_next_to(resource))?;
+    if let Some(source) = modified_after_build(resource, &path) {
+        let source = one_line(shown(&source));
+        let built = one_line(shown(&path));
+        eprintln!("warning: {source} has changed since {built} was built; run `lockstep machine build`");
+    }
+    Ok(path)
 }
 
 /// Returns the limits of the project in the current directory, or the defaults if there is no project.

@@ -1,15 +1,9 @@
 //! `lockstep dev --watch`: builds the project whenever its source changes, and activates the result.
 //!
-//! | Module | Purpose |
-//! |---|---|
-//! | [`sources`] | finds the files that a build may read |
-//! | [`build`] | runs one build |
-//!
 //! The files are polled. A scan finds them by name, so it does not matter whether an editor overwrites a file or
 //! renames another one to it.
 
 mod build;
-mod sources;
 
 use std::convert::Infallible;
 use std::fs;
@@ -22,13 +16,13 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use self::build::Builder;
-use self::sources::{Snapshot, Sources};
 use super::code::{CodeSource, has_code};
 use super::console::print_event;
 use super::delivery::Delivery;
 use crate::CliError;
 use crate::commands::machine::deploy::Deployer;
 use crate::commands::machine::project::RESOURCE;
+use crate::files::sources::{Snapshot, Sources};
 use crate::text::one_line;
 
 /// The shortest pause between two scans. The files must stay the same for that long before a build starts.

@@ -8,6 +8,7 @@
 //! | `machine.ts`, `lib/price.ts`, `package.json` | Yes | Code or a manifest |
 //! | `rates.json`, `../shared/user.ts` | Yes | `machine.ts` imports them |
 //! | `dev.log`, `machine.ts~`, `.machine.ts.swp` | No | Nothing names them |
+//! | `machine.test.ts` | No | It is a test, and the machine does not import it |
 //! | `page/app.ts` | No | It is beside an `index.html`, and the machine does not import it |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,8 @@ use std::sync::LazyLock;
 use lockstep_project::Language;
 use lockstep_types::Digest;
 use regex::Regex;
+
+use super::directory_of;
 
 /// The files that a build may update, as well as read.
 const LOCK_FILES: [&str; 2] = ["Cargo.lock", "package-lock.json"];
@@ -129,7 +132,7 @@ impl Sources {
             if name_of(path).starts_with('.') {
                 return false;
             }
-            if path.is_dir() { self.may_hold_code(path) } else { self.is_code(path) || self.is_manifest(path) }
+            if path.is_dir() { self.may_hold_code(path) } else { self.is_input(path) }
         };
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         entries.map(|entry| entry.path()).filter(is_wanted).collect()
@@ -142,6 +145,11 @@ impl Sources {
         let is_cargo_output = name_of(directory) == "target" && directory.with_file_name("Cargo.toml").exists();
         let is_page = self.language == Language::TypeScript && has("index.html");
         !(holds_packages || is_cargo_output || has("CACHEDIR.TAG") || is_page)
+    }
+
+    fn is_input(&self, path: &Path) -> bool {
+        let is_test = name_of(path).contains(".test.") || name_of(path).ends_with("_test.go");
+        self.is_manifest(path) || (self.is_code(path) && !is_test)
     }
 
     fn is_code(&self, path: &Path) -> bool {
@@ -195,6 +203,19 @@ impl Sources {
     }
 }
 
+/// Returns a source file that was modified after a module was written, if the resource file belongs to a project.
+pub fn modified_after_build(resource: &Path, module: &Path) -> Option<PathBuf> {
+    let modified = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+    let built_at = modified(module)?;
+    let project = directory_of(resource).canonicalize().ok()?;
+    let language = Language::detect(&project).ok()?;
+    // The build itself writes the resource, and a test can name the module.
+    let outputs = vec![resource.to_owned(), module.to_owned()];
+    let Snapshot(sources) = Sources::new(&project, language, outputs).scan();
+    let newer = sources.keys().find(|source| modified(source).is_some_and(|modified_at| modified_at > built_at))?;
+    Some(newer.strip_prefix(&project).unwrap_or(newer).to_owned())
+}
+
 /// Returns the words that look like relative paths: in quotes, after Go's `//go:embed`, or after `=>` in `go.mod`.
 fn possible_paths(text: &str) -> impl Iterator<Item = &str> {
     static PLACES: LazyLock<Regex> =
@@ -210,6 +231,7 @@ fn name_of(path: &Path) -> &str {
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;
+    use std::time::{Duration, UNIX_EPOCH};
 
     use tempfile::TempDir;
 
@@ -258,12 +280,12 @@ mod tests {
     }
 
     #[test]
-    fn files_of_editors_builds_and_pages_are_ignored() {
+    fn files_of_editors_builds_pages_and_tests_are_ignored() {
         let mut project = Project::new(Language::TypeScript, &[("machine.ts", r#"// See "service.yaml"."#)]);
         let of_editors = [".machine.ts.swp", "machine.ts~", "#machine.ts#", ".#machine.ts", "4913", "machine.ts.tmp"];
         let of_builds = ["app.wasm", "service.yaml", "node_modules/a/a.js", "data/a.js", ".lockstep/a.js", "dev.log"];
         let of_pages = ["api.ts", "api.d.ts", "page/index.html", "page/src/app.tsx", "page/dist/app.js"];
-        for name in [&of_editors[..], &of_builds, &of_pages].concat() {
+        for name in [&of_editors[..], &of_builds, &of_pages, &["machine.test.ts"]].concat() {
             project.write(name, "");
         }
         assert_eq!(project.watched(), "machine.ts");
@@ -316,6 +338,7 @@ mod tests {
             &[
                 ("go.mod", "replace common => ../common\n"),
                 ("machine.go", "//go:embed a.txt b.txt\n"),
+                ("machine_test.go", ""),
                 ("a.txt", ""),
                 ("b.txt", ""),
                 ("page/node_modules/tool/tool.go", ""),
@@ -336,6 +359,23 @@ mod tests {
         symlink(".", project.path("cycle")).unwrap();
         symlink("missing", project.path("broken.py")).unwrap();
         assert_eq!(project.watched(), "machine.py sdk/routes.py");
+    }
+
+    #[test]
+    fn module_is_outdated_only_by_a_later_change_of_its_source() {
+        let names = ["package.json", "machine.ts", "lib/price.ts", "app.wasm", "service.yaml", "machine.test.ts"];
+        let project = Project::new(Language::TypeScript, &names.map(|name| (name, "")));
+        let touch = |name: &str, second: u64| {
+            let file = fs::File::options().write(true).open(project.path(name)).unwrap();
+            file.set_modified(UNIX_EPOCH + Duration::from_secs(second)).unwrap();
+        };
+        let outdated_by = || modified_after_build(&project.path("service.yaml"), &project.path("app.wasm"));
+        for (second, name) in (1..).zip(names) {
+            touch(name, second);
+        }
+        assert_eq!(outdated_by(), None);
+        touch("lib/price.ts", 10);
+        assert_eq!(outdated_by(), Some("lib/price.ts".into()));
     }
 
     #[test]
