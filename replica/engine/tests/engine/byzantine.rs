@@ -14,7 +14,7 @@ use lockstep_wal::FileDisk;
 
 use crate::group::byzantine::{ADMIN, put, signer};
 use crate::group::machine::EMIT;
-use crate::group::{Group, slot};
+use crate::group::{Group, slot, small_segments};
 
 const DONE: Outcome = Outcome::Replied { reply: Bytes::new() };
 
@@ -160,7 +160,7 @@ fn two_old_keys_cannot_outrun_the_news_of_a_membership_change() {
 
 #[test]
 fn diverged_voter_rebuilds_its_state() {
-    let mut group = Group::stopped_byzantine(EngineOptions::default());
+    let mut group = Group::stopped_byzantine(small_segments());
     let machines: Vec<_> = (1..=4).map(|number| group.up_with_background(number)).collect();
     group.until_ready(&[1, 2, 3, 4]);
     let session = group.open_session(1, ADMIN).id;
@@ -328,7 +328,7 @@ fn peer_that_serves_only_known_blocks_is_not_asked_again_at_once() {
 
 #[test]
 fn retries_of_a_large_reply_do_not_multiply_it_without_bound() {
-    let mut group = Group::byzantine(EngineOptions::default());
+    let mut group = Group::byzantine(small_segments());
     let mut session = group.open_session(1, ADMIN);
     let write = session.next(KvRequest::Put { key: "k".into(), value: vec![7; 1_000_000].into() });
     group.signed(1, ADMIN, write).unwrap();
@@ -366,7 +366,7 @@ fn automatic_quota_ignores_the_smallest_and_the_largest_voter() {
 
 #[test]
 fn replica_in_the_slot_of_another_signs_nothing() {
-    let mut group = Group::stopped(1, EngineOptions::default());
+    let mut group = Group::stopped(1, small_segments());
     group.genesis.voters = (11..=14).map(|number| signer(number).public_key().replica_id()).collect();
     group.genesis = lockstep_proof::AdminPin::seal(group.genesis.clone(), &signer(ADMIN).public_key());
     group.up(1);

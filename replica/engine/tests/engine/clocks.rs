@@ -7,7 +7,7 @@ use lockstep_types::{AnnouncedLevels, Command, FeatureLevel, Outcome};
 
 use crate::group::byzantine::ADMIN;
 use crate::group::machine::{EMIT, SET_TIMER, TIME, TIMER_MS, plain, start};
-use crate::group::{Group, slot};
+use crate::group::{Group, slot, small_segments};
 
 const HOUR: u64 = 3_600_000_000;
 /// A step that is longer than the life of an idempotency key.
@@ -22,7 +22,7 @@ fn crash_service() -> Group {
 
 /// Starts four voters that have not announced any feature level.
 fn old_byzantine_service() -> Group {
-    let mut group = Group::stopped_byzantine(EngineOptions::default());
+    let mut group = Group::stopped_byzantine(small_segments());
     (1..=4).for_each(|number| drop(group.up_with_background(number)));
     group.until_ready(&[1, 2, 3, 4]);
     group
@@ -196,7 +196,7 @@ fn upgraded_byzantine_service_waits_for_its_last_member_but_not_for_ever() {
 
 #[test]
 fn held_byzantine_service_stays_at_its_level_whatever_its_peers_claim() {
-    let options = EngineOptions { permitted_level: FeatureLevel::DEADLINES, ..EngineOptions::default() };
+    let options = EngineOptions { permitted_level: FeatureLevel::DEADLINES, ..small_segments() };
     let mut group = Group::byzantine(options);
     let held = AnnouncedLevels::from(FeatureLevel::LATEST).held_at(FeatureLevel::DEADLINES);
     // A new service, and then one that has restarted, with one member that claims to permit all.

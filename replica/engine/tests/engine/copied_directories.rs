@@ -5,7 +5,6 @@ use std::fs;
 use std::path::PathBuf;
 
 use lockstep_consensus::RoleName;
-use lockstep_engine::EngineOptions;
 use lockstep_engine::rollback::origin;
 use lockstep_types::kv::KvReply;
 use lockstep_types::{Change, Height, NotReadyCode};
@@ -13,7 +12,7 @@ use lockstep_types::{Change, Height, NotReadyCode};
 use crate::group::byzantine::ADMIN;
 use crate::group::divergence::put;
 use crate::group::volume::Condition;
-use crate::group::{Group, slot};
+use crate::group::{Group, slot, small_segments};
 use crate::piece_repair::damage_log;
 
 /// Copies the files of a replica, and returns the directory of the copy.
@@ -73,7 +72,7 @@ struct AfterRestore {
 }
 
 fn after_restore(voters: u32, writes: u32, snapshot_bytes: u64) -> AfterRestore {
-    let mut group = Group::stopped(voters, EngineOptions::default());
+    let mut group = Group::stopped(voters, small_segments());
     group.genesis.snapshot_bytes = snapshot_bytes;
     (1..=voters).for_each(|replica| group.up(replica));
     let leader = until_leader(&mut group);
@@ -256,7 +255,7 @@ fn copies_do_not_wait_for_a_voter_that_has_retired() {
 
 #[test]
 fn byzantine_service_starts_after_all_its_directories_were_copied() {
-    let mut group = Group::byzantine(EngineOptions::default());
+    let mut group = Group::byzantine(small_segments());
     let mut session = group.open_session(1, ADMIN);
     group.signed_puts(1, &mut session, 3);
     (1..=4).for_each(|replica| move_files(&mut group, replica));

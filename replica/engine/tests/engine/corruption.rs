@@ -15,7 +15,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::group::{Group, divergence, slot};
+use crate::group::{Group, divergence, slot, small_segments};
 use lockstep_engine::log::reservation;
 use lockstep_engine::snapshot_files::manifest::{Manifest, chunk_digest, chunk_file, is_manifest};
 use lockstep_engine::snapshot_files::{agreed, inventory};
@@ -78,7 +78,7 @@ fn damage(path: &Path, how: Damage, random: &mut StdRng) -> bool {
 
 /// Returns options that make replicas scrub their files almost continuously.
 fn scrubbing() -> EngineOptions {
-    EngineOptions { scrub_pause: 100_000, ..EngineOptions::default() }
+    EngineOptions { scrub_pause: 100_000, ..small_segments() }
 }
 
 /// Verifies the files of a running replica independently of the engine. Returns those that are corrupt or missing.

@@ -8,7 +8,7 @@ use std::fs;
 
 use crate::group::divergence::{difference, diverge, divergence_of, has_state, key, put, state};
 use crate::group::volume::Condition;
-use crate::group::{Group, slot};
+use crate::group::{Group, slot, small_segments};
 use bytes::Bytes;
 use lockstep_consensus::{ChangeRefusal, Reject, RoleName};
 use lockstep_engine::snapshot_files::manifest::{Manifest, is_manifest};
@@ -194,7 +194,7 @@ fn fence_is_lifted_after_restart_once_state_matches() {
 #[test]
 fn divergence_at_unknown_block_discards_suspect_snapshots() {
     // Digests are compared so rarely that two snapshots of the diverged state are written first.
-    let mut group = Group::start_with(3, EngineOptions { digest_interval: 3_600_000_000, ..EngineOptions::default() });
+    let mut group = Group::start_with(3, EngineOptions { digest_interval: 3_600_000_000, ..small_segments() });
     group.write(3);
     let diverged = group.follower();
     let (block, _) = diverge(&mut group, diverged, false);
@@ -335,7 +335,7 @@ fn damaged_log_base_file_is_reported_and_repaired() {
 #[test]
 fn snapshot_mismatch_with_quorum_fences_replica() {
     // Compare often, so that the execution digests have been confirmed before the snapshots differ.
-    let mut group = Group::start_with(3, EngineOptions { digest_interval: 1_000, ..EngineOptions::default() });
+    let mut group = Group::start_with(3, EngineOptions { digest_interval: 1_000, ..small_segments() });
     group.write(60);
     group.until_quiescent();
     let diverged = group.follower();
@@ -449,7 +449,7 @@ fn fence_at_log_base_does_not_prevent_start() {
 #[test]
 fn late_detection_reports_first_diverged_block_and_key() {
     // The replicas do not compare digests until a difference is reported.
-    let mut group = Group::start_with(5, EngineOptions { digest_interval: 3_600_000_000, ..EngineOptions::default() });
+    let mut group = Group::start_with(5, EngineOptions { digest_interval: 3_600_000_000, ..small_segments() });
     group.write(3);
     let diverged = group.follower();
     let (block, key) = diverge(&mut group, diverged, false);
@@ -468,7 +468,7 @@ fn late_detection_reports_first_diverged_block_and_key() {
 
 #[test]
 fn acknowledged_digests_are_not_resent() {
-    let mut group = Group::start_with(3, EngineOptions { digest_interval: 10_000, ..EngineOptions::default() });
+    let mut group = Group::start_with(3, EngineOptions { digest_interval: 10_000, ..small_segments() });
     group.write(3);
     group.until_quiescent();
     (0..200).for_each(|_| group.turn());

@@ -1,6 +1,6 @@
 //! A replica serves nothing from a state that is older than one that it has served before.
 
-use lockstep_engine::{Answer, EngineOptions, Operation, Refusal, StateDoubt};
+use lockstep_engine::{Answer, Operation, Refusal, StateDoubt};
 use lockstep_machine::KeyValueWithFaults;
 use lockstep_proof::Request;
 use lockstep_types::Height;
@@ -9,7 +9,7 @@ use crate::byzantine::has_precommit;
 use crate::group::byzantine::ADMIN;
 use crate::group::divergence::{has_state, put};
 use crate::group::machine::{TIME, start};
-use crate::group::{Group, slot, with_laggard};
+use crate::group::{Group, slot, small_segments, with_laggard};
 
 const REFUSED: Answer = Answer::Refused(Refusal::Rebuilding);
 
@@ -104,7 +104,7 @@ fn follower_does_not_go_back_to_what_its_own_disk_had() {
 
 #[test]
 fn byzantine_voter_does_not_take_its_floor_from_the_heads_that_peers_claim() {
-    let mut group = Group::byzantine(EngineOptions::default());
+    let mut group = Group::byzantine(small_segments());
     group.hosts.get_mut(&slot(4)).unwrap().stalled = true;
     group.signed(4, ADMIN, Request::MachineStatus).unwrap();
     let before = served(&group, 4).unwrap();
@@ -126,7 +126,7 @@ fn byzantine_voter_does_not_take_its_floor_from_the_heads_that_peers_claim() {
 
 #[test]
 fn restarted_byzantine_voter_is_ready_only_after_a_new_block() {
-    let mut group = Group::byzantine(EngineOptions::default());
+    let mut group = Group::byzantine(small_segments());
     group.down(4);
     group.byzantine.drops = Some(has_precommit);
     group.up(4);

@@ -4,10 +4,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::group::{Group, genesis, slot};
+use crate::group::{Group, genesis, slot, small_segments};
 use lockstep_consensus::{Message, Moment, RoleName};
 use lockstep_engine::rollback::{PeerRecord, Watermark};
-use lockstep_engine::{BootReport, Engine, EngineOptions, Event, Identity, PeerMessage};
+use lockstep_engine::{BootReport, Engine, Event, Identity, PeerMessage};
 use lockstep_types::{BlockRef, Epoch, Height, LogTime, ReplicaId, Slot, View};
 use lockstep_wal::FileDisk;
 
@@ -48,7 +48,7 @@ fn role_after_election(folder: &Path, between: impl FnOnce(&mut Engine<FileDisk>
     let mut identity = Identity::start(&*disk, [2; 16]).unwrap();
     identity.adopt(genesis(3), &*disk).unwrap();
     let now = Moment::from_micros(1_000_000);
-    let mut engine = Engine::start(disk, &identity, EngineOptions::default(), now).unwrap();
+    let mut engine = Engine::start(disk, &identity, small_segments(), now).unwrap();
     let mut writer = engine.take_writer();
     engine
         .admit_peer(now, id(3), BootReport { boot: 2, nonce: 7, at_boot: Watermark::default() })

@@ -9,7 +9,7 @@ use lockstep_types::{Change, Command, Digest, Epoch, Height, SnapshotRef};
 
 use crate::group::byzantine::ADMIN;
 use crate::group::divergence::{has_state, state};
-use crate::group::{Group, slot};
+use crate::group::{Group, slot, small_segments};
 
 const KEY: &str = "account";
 
@@ -69,8 +69,8 @@ fn replicas_with_different_snapshots_stop_and_the_correct_value_wins() {
     let sizes = VolumeSizes { page: 512, part: 1024, pack: 4096, cache: 0, gap: 1 };
     let spill =
         SpillOptions { resident_bytes: 2000, mirror_bytes: u64::MAX, recent_bytes: 1000, sizes, memory_bytes: None };
-    let on_disk = EngineOptions { spill, chunks: ChunkSizes { cut: 1024, max: 4096 }, ..EngineOptions::default() };
-    for options in [EngineOptions::default(), on_disk] {
+    let on_disk = EngineOptions { spill, chunks: ChunkSizes { cut: 1024, max: 4096 }, ..small_segments() };
+    for options in [small_segments(), on_disk] {
         for (voters, wrong) in [(3, 0), (3, 1), (5, 0), (5, 2)] {
             let (mut group, running, stopped) = bare_quorum(voters, options.clone());
             let correct = flip_bit(&mut group, running[wrong], KEY);
@@ -97,7 +97,7 @@ fn replicas_with_different_snapshots_stop_and_the_correct_value_wins() {
 fn replica_that_restarts_from_its_wrong_snapshot_is_repaired() {
     for (restart_after_ms, restarts) in [(10, 1), (900, 1), (1_010, 1), (1_100, 1), (10, 2), (1_010, 2)] {
         for wrong in [0, 1] {
-            let (mut group, mut running, _) = bare_quorum(3, EngineOptions::default());
+            let (mut group, mut running, _) = bare_quorum(3, small_segments());
             let correct = flip_bit(&mut group, running[wrong], KEY);
             ask_for_snapshot(&mut group, running[0]);
             until_halted(&mut group, &running);
@@ -117,7 +117,7 @@ fn replica_that_restarts_from_its_wrong_snapshot_is_repaired() {
 
 #[test]
 fn returning_voter_settles_the_dispute_after_the_other_side_has_gone() {
-    let (mut group, running, stopped) = bare_quorum(3, EngineOptions::default());
+    let (mut group, running, stopped) = bare_quorum(3, small_segments());
     let correct = flip_bit(&mut group, running[1], KEY);
     ask_for_snapshot(&mut group, running[0]);
     until_halted(&mut group, &running);
@@ -131,7 +131,7 @@ fn returning_voter_settles_the_dispute_after_the_other_side_has_gone() {
 #[test]
 fn neither_side_counts_as_healthy_in_a_removal() {
     for wrong in [0, 1] {
-        let (mut group, running, stopped) = bare_quorum(3, EngineOptions::default());
+        let (mut group, running, stopped) = bare_quorum(3, small_segments());
         group.change(running[0], Change::Remove { slot: slot(stopped[0]) }).unwrap();
         group.until("two voters are left", |group| group.status(running[0]).membership.settled);
         group.until_equal();
@@ -170,7 +170,7 @@ fn follower_with_a_wrong_snapshot_is_not_healthy_before_it_knows() {
 
 #[test]
 fn one_byzantine_voter_cannot_stop_a_replica() {
-    let mut group = Group::byzantine(EngineOptions::default());
+    let mut group = Group::byzantine(small_segments());
     let mut session = group.open_session(1, ADMIN);
     // No peer confirms the snapshot.
     (2..=4).for_each(|replica| group.pause_jobs(replica, true));
@@ -186,7 +186,7 @@ fn one_byzantine_voter_cannot_stop_a_replica() {
 #[test]
 fn byzantine_replica_with_a_wrong_value_is_repaired_while_a_voter_is_down() {
     for wrong in 1..=3 {
-        let mut group = Group::byzantine(EngineOptions::default());
+        let mut group = Group::byzantine(small_segments());
         let mut session = group.open_session(1, ADMIN);
         let put = session.next(KvRequest::Put { key: KEY.into(), value: "1000".into() });
         group.signed(1, ADMIN, put).unwrap();

@@ -4,14 +4,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};
 
 use bytes::Bytes;
-use lockstep_engine::{EngineOptions, Operation, Task};
+use lockstep_engine::{Operation, Task};
 use lockstep_machine::machine::TimerNames;
 use lockstep_machine::{
     Code, Context, Inputs, Instance, KeyValue, KeyValueWithFaults, StateMachine, Store, Transaction, Unavailable,
 };
 use lockstep_types::{Command, Failure};
 
-use super::{Group, Running, slot};
+use super::{Group, Running, slot, small_segments};
 
 /// A request that emits the event `right`.
 pub const EMIT: &[u8] = b"emit";
@@ -111,7 +111,7 @@ impl Instance for BackgroundInstance {
 
 /// Starts a group of three that runs [`Background`]. The machine of replica `n` is at index `n - 1`.
 pub fn start() -> (Group, [Background; 3]) {
-    let mut group = Group::stopped(3, EngineOptions::default());
+    let mut group = Group::stopped(3, small_segments());
     let machines = [1, 2, 3].map(|number| group.up_with_background(number));
     group.until("there is a leader", |group| group.leader().is_some());
     group.until_equal();

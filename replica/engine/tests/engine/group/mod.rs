@@ -95,6 +95,12 @@ pub struct Group {
     pub loads: usize,
 }
 
+/// Returns the default options with the segments of a small volume. Each replica fills its segments with zeros and
+/// reads them at each start, which at the default size would take most of a test's time.
+pub fn small_segments() -> EngineOptions {
+    EngineOptions { wal: lockstep_wal::Options { segment_bytes: 8 << 20 }, ..EngineOptions::default() }
+}
+
 pub fn slot(number: u32) -> Slot {
     Slot::new(number)
 }
@@ -128,7 +134,7 @@ pub fn with_laggard() -> (Group, u32) {
 
 impl Group {
     pub fn start(count: u32) -> Group {
-        Group::start_with(count, EngineOptions::default())
+        Group::start_with(count, small_segments())
     }
 
     pub fn start_with(count: u32, options: EngineOptions) -> Group {
