@@ -19,6 +19,9 @@ mod valgrind;
 
 use std::process::ExitCode;
 
+// The dependency only selects features, and Cargo would report it as unused.
+#[cfg(test)]
+use lockstep_features as _;
 use paths::PATHS;
 use table::Verdict;
 

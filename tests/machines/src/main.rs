@@ -14,6 +14,9 @@ use std::process::ExitCode;
 use std::{env, fs, thread};
 
 use component::Component;
+// The dependency only selects features, and Cargo would report it as unused.
+#[cfg(test)]
+use lockstep_features as _;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 

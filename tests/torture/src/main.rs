@@ -58,6 +58,9 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use lockstep_bench::{BenchError, process};
+// The dependency only selects features, and Cargo would report it as unused.
+#[cfg(test)]
+use lockstep_features as _;
 use lockstep_tally::machine::describe;
 use lockstep_tally::{Ledger, Origin};
 
