@@ -127,7 +127,7 @@ pub(crate) fn noise<'a>(out: &mut String, samples: impl Iterator<Item = &'a Samp
     }
 }
 
-/// Returns the headline table: throughput at the highest concurrency, and latency with one request in flight.
+/// Returns the headline table: the rates at the highest concurrency, and with one request in flight.
 /// It has only the unary calls, because etcd has no others.
 pub(crate) fn summary(samples: &Samples) -> String {
     let mut rows = Vec::new();
@@ -139,19 +139,15 @@ pub(crate) fn summary(samples: &Samples) -> String {
         };
         let (most, single) = (CONCURRENCY_LEVELS[0], CONCURRENCY_LEVELS[CONCURRENCY_LEVELS.len() - 1]);
         let per_second = |sample: &Sample| sample.per_second;
-        rows.push(vec![
-            format!("{what}, unary, {} in flight", grouped(most.requests() as f64)),
-            format!("{}/s", grouped(samples.spread(api, most, per_second).median)),
-            format!("{}/s", grouped(samples.spread(etcd, most, per_second).median)),
-            two_digits(samples.ratio(api, etcd, most, per_second)),
-        ]);
-        let millis = |sample: &Sample| sample.p50.as_secs_f64() * 1000.0;
-        rows.push(vec![
-            format!("{what}, unary, one in flight: median latency"),
-            format!("{:.2} ms", samples.spread(api, single, millis).median),
-            format!("{:.2} ms", samples.spread(etcd, single, millis).median),
-            two_digits(samples.ratio(api, etcd, single, millis)),
-        ]);
+        // Rates throughout, so that a higher ratio is always better.
+        for level in [most, single] {
+            rows.push(vec![
+                format!("{what}, unary, {} in flight", grouped(level.requests() as f64)),
+                format!("{}/s", grouped(samples.spread(api, level, per_second).median)),
+                format!("{}/s", grouped(samples.spread(etcd, level, per_second).median)),
+                two_digits(samples.ratio(api, etcd, level, per_second)),
+            ]);
+        }
     }
     let mut out = String::new();
     table(&mut out, &["three replicas, one machine", "Lockstep", "etcd", "ratio"], rows);
