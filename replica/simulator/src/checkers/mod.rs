@@ -496,6 +496,9 @@ impl Checkers {
             "{me}: {applied} {committed} {head}"
         );
         require!(*role != RoleName::Leader || view.leader == me, "one leader per view", "{me} leads view {view}");
+        if *role == RoleName::Leader {
+            self.evidence.record_leadership(*view);
+        }
         let history = &mut self.replicas[replica];
         require!(*applied == history.applied, "applied in order", "{me} is at {applied}, not {}", history.applied);
         require!(

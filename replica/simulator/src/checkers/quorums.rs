@@ -17,6 +17,8 @@ pub(super) struct QuorumEvidence {
     acknowledged: BTreeMap<View, BTreeMap<Slot, Height>>,
     /// For each view, the time of each replica's last heartbeat reply.
     heartbeat_replies: BTreeMap<View, BTreeMap<Slot, Micros>>,
+    /// The views whose leaders have reported that role. A leader without peers sends no message that would show it.
+    led: BTreeSet<View>,
     /// The highest block that is known to be committed.
     decided: Option<BlockRef>,
     /// Each value that the highest committed height has had, with the latest view that can have committed it.
@@ -26,6 +28,10 @@ pub(super) struct QuorumEvidence {
 impl QuorumEvidence {
     pub fn record_timeout(&mut self, slot: Slot, view: View) {
         self.voters.entry(view).or_default().insert(slot);
+    }
+
+    pub fn record_leadership(&mut self, view: View) {
+        self.led.insert(view);
     }
 
     pub fn record_ack(&mut self, slot: Slot, view: View, height: Height) {
@@ -83,9 +89,9 @@ impl Checkers {
         mut configs: impl Iterator<Item = &'a Configuration>,
     ) -> Result<(), Violation> {
         let has_confirmed = |config: &Configuration| {
-            // A single voter is a majority without any reply, provided that it is the leader.
-            let mut possible_views = self.leaders.range(view..).map(|(led, _)| *led).chain([view]);
-            if possible_views.any(|led| is_majority(config, &BTreeSet::from([led.leader]))) {
+            // A single voter is a majority without any reply, provided that it has led this view or a later one.
+            let mut led_views = self.evidence.led.range(view..);
+            if led_views.any(|led| is_majority(config, &BTreeSet::from([led.leader]))) {
                 return true;
             }
             for (view, replies) in self.evidence.heartbeat_replies.range(view..).rev() {
