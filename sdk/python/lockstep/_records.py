@@ -190,6 +190,9 @@ def _expect(value: object, kind: type) -> Any:
 
 
 def _text_of(value: object, kind: type) -> object:
+    # `put_json` stores an enum as its value, which may fit.
+    if isinstance(value, enum.Enum):
+        value = value.value
     # An integer is an exact decimal, and the sum of no decimals is 0.
     if type(value) is int and kind.__name__ == "Decimal":
         return str(value)

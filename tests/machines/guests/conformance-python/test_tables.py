@@ -189,6 +189,7 @@ class Types(unittest.TestCase):
         cases: list[tuple[object, object, object]] = [
             (int, -(1 << 200), -(1 << 200)),
             (float, 1e300, 1e300),
+            (Decimal, Size.SMALL, Decimal(1)),
             (Sequence[str], ("a", "\ud800"), ["a", "\ud800"]),
             (Account, Account(1), Account(1)),
             (Tree[time], Tree(time(1), [Tree(time(2))]), Tree(time(1), [Tree(time(2))])),
