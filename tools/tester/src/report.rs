@@ -402,7 +402,7 @@ impl Report {
         let calls = || reference.calls().map(|(_, call)| call);
         self.rejected = calls().filter(|call| is_rejection(call)).count();
 
-        let succeeded = calls().filter(|call| call.kind == CallKind::Request && call.result.is_ok()).count();
+        let succeeded = calls().filter(|call| is_successful_request(call)).count();
         let rejected = calls().filter(|call| call.kind == CallKind::Request && is_rejection(call));
         let rejections: Vec<&Failure> = rejected.filter_map(|call| call.result.as_ref().err()).collect();
         let rejects_all = succeeded == 0 && rejections.len() >= self.requests;
@@ -457,8 +457,12 @@ fn has_requests_that_share_an_instance(reference: &Reference<'_>) -> bool {
     let mut between_waits = reference.entries.split(|entry| matches!(entry.input, Input::Tick(_)));
     between_waits.any(|entries| {
         let calls = entries.iter().flat_map(|entry| &entry.calls);
-        calls.filter(|call| call.kind == CallKind::Request && call.result.is_ok()).count() >= 2
+        calls.filter(|call| is_successful_request(call)).count() >= 2
     })
+}
+
+fn is_successful_request(call: &Call) -> bool {
+    call.kind == CallKind::Request && call.result.is_ok()
 }
 
 /// Returns whether the machine answered a client with an error of its own, which is ordinary behaviour.

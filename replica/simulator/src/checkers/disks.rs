@@ -211,9 +211,8 @@ impl Checkers {
         }
         let height = manifest.block.height.get() as usize;
         let known = self.log.get(height - 1).map(|entry| (entry.block, entry.digest));
-        // A restored copy may date from a time when the state was tainted.
-        let ReplicaHistory { tainted, ever_tainted, lost, .. } = self.replicas[replica];
-        let may_be_wrong = tainted || (ever_tainted && lost.is_some());
+        let history = &self.replicas[replica];
+        let may_be_wrong = history.tainted || history.may_be_tainted_copy();
         let is_committed = known.is_some_and(|(block, _)| block == manifest.block);
         // The correct digest is unknown while only tainted replicas have applied the block.
         let correct_digest = known.and_then(|(_, digest)| digest);

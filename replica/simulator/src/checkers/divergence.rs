@@ -40,9 +40,7 @@ impl Checkers {
     pub fn agrees(&self, replica: usize, height: Height, digest: Digest) -> bool {
         let Some(entry) = self.applied_at(height) else { return true };
         let Some(correct) = entry.digest else { return true };
-        let history = &self.replicas[replica];
-        let may_be_tainted_copy = history.lost.is_some() && history.ever_tainted;
-        digest == correct || may_be_tainted_copy
+        digest == correct || self.replicas[replica].may_be_tainted_copy()
     }
 
     /// Checks the digest of a block that has been applied before, by this replica or another.

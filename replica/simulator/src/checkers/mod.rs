@@ -175,6 +175,13 @@ struct ReplicaHistory {
     at_height: BTreeMap<Height, Digest>,
 }
 
+impl ReplicaHistory {
+    /// Returns whether its disk may have been rolled back to a time when its state was tainted.
+    fn may_be_tainted_copy(&self) -> bool {
+        self.lost.is_some() && self.ever_tainted
+    }
+}
+
 impl Checkers {
     /// Creates checkers for replicas with the given log identities.
     pub(crate) fn new(ids: Vec<WalId>, machine: Option<MachineChecker>, etcd: Option<EtcdChecker>) -> Self {
