@@ -146,6 +146,8 @@ fn regression_seeds_pass() {
     replay(&[5_238], Scenario::Chaos, &[]);
     // A leader has lost blocks and manifests below its checkpoint, and only its lagging follower has a snapshot.
     replay(&[7_101_020], Scenario::Short, &[]);
+    // Two fenced voters elect one of themselves before the intact third has voted. This seed was found with tables.
+    run_all([2_250_823], Scenario::Short, &[]);
 }
 
 #[test]

@@ -156,11 +156,8 @@ impl World {
         let others_stall = self.plan.machine.is_some_and(|machine| machine.runs_code && machine.compile > 0);
         // Nor are voters that have lost data themselves.
         let others_lack_data = (0..self.hosts.len()).any(|other| other != replica && self.lacks_data(other));
-        // If all were fenced when they voted, the nominee cannot know that some have been repaired since.
-        self.hosts[replica].fenced_at = Some(self.now);
-        let is_recent = |fenced_at: Micros| self.now - fenced_at <= self.plan.consensus.election;
-        let all_voted_fenced = self.hosts.iter().all(|host| host.fenced_at.is_some_and(is_recent));
-        let has_no_rival = others_stall || (self.plan.quorum_damage && (others_lack_data || all_voted_fenced));
+        let quorum_is_fenced = self.is_elected_by_fenced_voters(replica, progress.view);
+        let has_no_rival = others_stall || (self.plan.quorum_damage && (others_lack_data || quorum_is_fenced));
         require!(
             !was_fenced || !leads || has_no_rival || self.is_far_ahead(replica, progress.head),
             "a fenced replica leads only as a last resort",
@@ -193,6 +190,16 @@ impl World {
             self.config()
         );
         Ok(())
+    }
+
+    /// Returns whether a fenced nominee and those who were fenced when they voted for it are a quorum.
+    ///
+    /// The nominee then knows of no better leader. A voter may have been repaired since its vote, and one that has not
+    /// voted may be down. So the nominee leads at once, and transfers leadership when a fit voter responds.
+    fn is_elected_by_fenced_voters(&self, nominee: usize, view: View) -> bool {
+        let voted_fenced = |replica: &usize| *replica == nominee || self.hosts[*replica].fenced_vote == Some(view);
+        let fenced_voters = (0..self.hosts.len()).filter(voted_fenced).map(slot);
+        self.configs_for(view).any(|config| config.is_quorum(fenced_voters.clone()))
     }
 
     /// Returns whether another running voter is more than `lead_lag` blocks behind `head`, and so is unfit to lead.

@@ -44,8 +44,8 @@ pub(super) struct Host {
     pub(super) divergences: DivergenceCounters,
     /// Its divergence state after the last step.
     pub(super) divergence_state: Option<StateDoubt>,
-    /// The time of the last step after which it was fenced.
-    pub(super) fenced_at: Option<Micros>,
+    /// The last view for which it sent a vote while it was fenced.
+    pub(super) fenced_vote: Option<View>,
     /// The applied height at which a value in its state was corrupted without a request.
     pub(super) latent_flip: Option<Height>,
     /// Whether the current process has received the proof that this state differs from a voter's.
@@ -116,7 +116,7 @@ impl Host {
             watch_hub: None,
             divergences: DivergenceCounters::default(),
             divergence_state: None,
-            fenced_at: None,
+            fenced_vote: None,
             latent_flip: None,
             knows_latent_flip: false,
             hangs_until: 0,

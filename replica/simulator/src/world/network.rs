@@ -21,6 +21,9 @@ impl World {
         if let Some(obligation) = obligation {
             self.check_obligation(from, obligation)?;
         }
+        if let PeerMessage::Consensus(Message::Timeout { view, fenced: true, .. }) = &message {
+            self.hosts[from].fenced_vote = Some(*view);
+        }
         match &message {
             PeerMessage::Forward { .. } => self.counters.add(Kind::Forwarded),
             PeerMessage::Consensus(Message::HeartbeatReply { view, .. }) => {
