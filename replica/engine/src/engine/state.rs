@@ -136,7 +136,7 @@ impl<D: Disk> Engine<D> {
         if !may_propose {
             return;
         }
-        let is_admitted = self.has_log_outgrown_snapshot() || self.snapshots.admit_proposal(now);
+        let is_admitted = self.has_log_outgrown_snapshot() || self.snapshots.admit_proposal(now, is_halted);
         if !is_admitted {
             return;
         }

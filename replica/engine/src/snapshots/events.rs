@@ -170,8 +170,12 @@ impl Snapshots {
     }
 
     /// Returns whether the leader may propose a snapshot command now.
-    pub fn admit_proposal(&mut self, now: Moment) -> bool {
-        !self.writer.is_busy() && self.proposals.admit(now, self.catalog.awaits_agreement())
+    ///
+    /// A halted leader serves nobody until a snapshot is agreed, so it does not back off. A longer pause would prolong
+    /// the outage by minutes after its cause, such as a full disk, has gone.
+    pub fn admit_proposal(&mut self, now: Moment, is_halted: bool) -> bool {
+        let backs_off = self.catalog.awaits_agreement() && !is_halted;
+        !self.writer.is_busy() && self.proposals.admit(now, backs_off)
     }
 
     pub fn on_chunk_written(&mut self, mut write: Box<SnapshotWrite>) {

@@ -129,6 +129,27 @@ fn returning_voter_settles_the_dispute_after_the_other_side_has_gone() {
 }
 
 #[test]
+fn dispute_ends_soon_after_a_full_disk_has_space_again() {
+    for full in [0, 1] {
+        let (mut group, running, _) = bare_quorum(3, small_segments());
+        let correct = flip_bit(&mut group, running[1], KEY);
+        ask_for_snapshot(&mut group, running[0]);
+        until_halted(&mut group, &running);
+        let set_full = |group: &mut Group, is_full| group.hosts.get_mut(&slot(running[full])).unwrap().full = is_full;
+        set_full(&mut group, true);
+        // A pause that doubled with each attempt would have grown to 40 seconds.
+        group.run_for_ms(35_000);
+        assert_eq!(served(&group, running[0], KEY), None, "no snapshot can be agreed");
+
+        set_full(&mut group, false);
+        group.run_for_ms(12_000);
+        for replica in &running {
+            assert_eq!(served(&group, *replica, KEY).as_ref(), Some(&correct), "r{replica}, with disk {full} full");
+        }
+    }
+}
+
+#[test]
 fn neither_side_counts_as_healthy_in_a_removal() {
     for wrong in [0, 1] {
         let (mut group, running, stopped) = bare_quorum(3, small_segments());
