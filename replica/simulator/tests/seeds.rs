@@ -146,8 +146,16 @@ fn regression_seeds_pass() {
     replay(&[5_238], Scenario::Chaos, &[]);
     // A leader has lost blocks and manifests below its checkpoint, and only its lagging follower has a snapshot.
     replay(&[7_101_020], Scenario::Short, &[]);
-    // Two fenced voters elect one of themselves before the intact third has voted. This seed was found with tables.
-    run_all([2_250_823], Scenario::Short, &[]);
+
+    let replay_with_tables = |seed| run_all([seed], Scenario::Short, &[]);
+    // Two fenced voters elect one of themselves before the intact third has voted.
+    replay_with_tables(2_250_823);
+    // A full disk keeps a halted leader from writing the snapshot that would confirm its state.
+    replay_with_tables(2_279_953);
+    // A timer fails four times in a row, and its backoff would outlast the run.
+    replay_with_tables(2_281_967);
+    // All replicas replay most of the log onto a slow disk.
+    replay_with_tables(2_286_691);
 }
 
 #[test]

@@ -17,6 +17,10 @@ const PROBED_KEYS: u64 = 4;
 const SLOW_TRANSFER: u64 = 1 << 20;
 /// The longest backoff of a replica that has repeatedly failed to write a snapshot.
 const SNAPSHOT_BACKOFF_MAX: Micros = 64 * SECOND;
+/// The time before the end of a run from which the administrator ends the backoff of failing timers.
+const LAST_RETRIES: Micros = 10 * SECOND;
+/// The background jobs that one replayed block may wait for: runs, merges, checkpoints and the removal of their files.
+const JOBS_PER_REPLAYED_BLOCK: u64 = 5;
 /// The time by which a [`Scenario::Life`] run must have reached its minimum size.
 const LIFE_MAX: Micros = 3_600 * SECOND;
 
@@ -117,9 +121,23 @@ impl World {
     /// transfers.
     pub(super) fn served_by(&self) -> Micros {
         match self.plan.scenario {
-            Scenario::Short => self.now + 10 * SECOND + 20 * self.plan.consensus.election + self.plan.phase_delay(),
+            Scenario::Short => {
+                let recovery = 10 * SECOND + 20 * self.plan.consensus.election + self.plan.phase_delay();
+                self.now + recovery + self.replay_time()
+            }
             _ => self.recovery_deadline(),
         }
+    }
+
+    /// Returns the time that a replay of the whole log may take, if damage can force it on all replicas.
+    ///
+    /// A simulated state on the disk has so little memory that each block waits for several background jobs.
+    fn replay_time(&self) -> Micros {
+        if !self.plan.quorum_damage || !self.plan.spills {
+            return 0;
+        }
+        let (_, slowest_job) = self.plan.disk;
+        self.checkers.height().get() * JOBS_PER_REPLAYED_BLOCK * slowest_job
     }
 
     /// Returns the deadline by which the service must have recovered completely.
@@ -213,6 +231,10 @@ impl World {
         let intact = members.iter().all(|replica| self.is_intact(*replica));
         let is_busy = self.operation.is_some() || self.has_machine_work() || !self.etcd_backlog().is_empty();
         if !equal || !intact || waiting || is_busy {
+            // Most backoffs expire by themselves, which tests their length.
+            if self.is_time_for_last_retries() {
+                self.end_timer_backoff();
+            }
             self.after(self.plan.second / 10, Event::CheckConvergence);
             return Ok(());
         }
@@ -223,6 +245,10 @@ impl World {
         }
         require!(height > Height::ZERO, "progress", "nothing was committed");
         Ok(())
+    }
+
+    pub(super) fn is_time_for_last_retries(&self) -> bool {
+        matches!(self.phase, Phase::Converging { until } if self.now + LAST_RETRIES >= until)
     }
 
     /// Describes the current state, with one line for each replica and client.

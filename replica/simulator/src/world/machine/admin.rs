@@ -23,16 +23,22 @@ impl World {
     }
 
     fn repair_code(&mut self) {
-        let checker = self.machine_checker();
-        let deployment = &checker.status().deployment;
-        if !checker.runs_application() {
+        if !self.machine_checker().runs_application() {
             // This starts below feature level 5, so the first application follows the raise closely.
             self.work_toward(Program::ALL[1]);
-        } else if let Some(active) = deployment.active
-            && self.phase != Phase::Chaos
+        } else if self.phase != Phase::Chaos {
+            self.end_timer_backoff();
+        }
+    }
+
+    /// Activates the code again if a timer has failed repeatedly. Its backoff can outlast the run, but any activation
+    /// ends it.
+    pub(in crate::world) fn end_timer_backoff(&mut self) {
+        let Some(checker) = &self.checkers.machine else { return };
+        let deployment = &checker.status().deployment;
+        if let Some(active) = deployment.active
             && checker.backs_off()
         {
-            // A backoff can outlast the run, but any activation ends it.
             let limits = CodeLimits { steps: deployment.limits.steps + 1, ..deployment.limits };
             let command = Command::ActivateCode { id: active.id, limits, expected_version: deployment.version };
             let target = self.victim();

@@ -183,6 +183,7 @@ impl World {
     pub(super) fn deliver_call(&mut self, target: usize, call: Call) -> Result<(), Violation> {
         let may_be_late = match &call {
             Call::Command(_, Command::SetQuota { bytes }) => bytes.is_none(),
+            Call::Command(_, Command::ActivateCode { .. }) if self.is_time_for_last_retries() => true,
             _ => self.lacks_code() || self.machine_plan().has_applications,
         };
         let is_late = self.phase != Phase::Chaos && !may_be_late;
