@@ -116,16 +116,16 @@ impl Default for ProposalLimiter {
 impl ProposalLimiter {
     /// Returns whether a proposal is allowed now, and if so starts the next pause.
     ///
-    /// The pause doubles while the last snapshot `awaits_agreement`. Too few replicas are up in that case, so another
-    /// snapshot is unlikely to help. An agreement shortens the running pause again.
-    pub fn admit(&mut self, now: Moment, awaits_agreement: bool) -> bool {
-        if !awaits_agreement {
+    /// The pause doubles with each proposal while the leader `backs_off`. Otherwise it returns to its initial length,
+    /// which also shortens the running pause.
+    pub fn admit(&mut self, now: Moment, backs_off: bool) -> bool {
+        if !backs_off {
             self.pause = PROPOSAL_PAUSE;
         }
         if self.last.is_some_and(|last| now < last.plus(self.pause)) {
             return false;
         }
-        if awaits_agreement {
+        if backs_off {
             self.pause = (2 * self.pause).min(PROPOSAL_PAUSE_MAX);
         }
         self.last = Some(now);

@@ -171,8 +171,9 @@ impl Snapshots {
 
     /// Returns whether the leader may propose a snapshot command now.
     ///
-    /// A halted leader serves nobody until a snapshot is agreed, so it does not back off. A longer pause would prolong
-    /// the outage by minutes after its cause, such as a full disk, has gone.
+    /// The leader backs off while its last snapshot awaits agreement, because too few replicas are probably up for
+    /// another one to help. A halted leader does not: it cannot answer clients until a quorum agrees on a snapshot, so
+    /// a longer pause would extend the outage by minutes after its cause, such as a full disk, is resolved.
     pub fn admit_proposal(&mut self, now: Moment, is_halted: bool) -> bool {
         let backs_off = self.catalog.awaits_agreement() && !is_halted;
         !self.writer.is_busy() && self.proposals.admit(now, backs_off)

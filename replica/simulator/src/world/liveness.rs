@@ -247,6 +247,7 @@ impl World {
         Ok(())
     }
 
+    /// Returns whether the deadline for convergence is too close to wait for the backoff of a failing timer.
     pub(super) fn is_time_for_last_retries(&self) -> bool {
         matches!(self.phase, Phase::Converging { until } if self.now + LAST_RETRIES >= until)
     }
