@@ -86,6 +86,7 @@ pub(crate) fn verify<D: Disk>(disk: &D, id: &WalId, replay: &mut dyn Replay) -> 
         found: Vec::new(),
         last_valid_end: (first_segment, 0),
         headers: BTreeMap::new(),
+        known_batches: segments.values().filter_map(|segment| Some((segment.number, known_batch(segment)?))).collect(),
     };
     let mut missing = Vec::new();
     for number in first_segment..=last_segment {
@@ -201,6 +202,8 @@ struct GapScan<'a, D> {
     last_valid_end: (u64, u64),
     /// The header of each segment, either as read or as derived from the first batch.
     headers: BTreeMap<u64, SegmentHeader>,
+    /// The [number of one batch](known_batch) of each segment that still states one.
+    known_batches: BTreeMap<u64, BatchSeq>,
 }
 
 impl<D: Disk> GapScan<'_, D> {
@@ -412,8 +415,11 @@ impl<D: Disk> GapScan<'_, D> {
         let marks_last_batch = |marker: &&SyncMarker| Some(marker.seq) == last_synced && marker.offset >= self.offset;
         let Some(marker) = segment.trailer.markers.iter().find(marks_last_batch) else {
             // Nothing says where the last batch ends, so the rest of the segment is searched.
-            let following = last_synced.map_or(u64::MAX, |last| last.0.saturating_add(1));
-            self.salvage(segment, end.max(self.offset), BatchSeq(following), None)?;
+            let following = match last_synced {
+                Some(last) => BatchSeq(last.0.saturating_add(1)),
+                None => self.batch_after(segment),
+            };
+            self.salvage(segment, end.max(self.offset), following, None)?;
             self.report(segment.number, self.offset, Loss::Unknown);
             self.link = None;
             return Ok(());
@@ -424,6 +430,13 @@ impl<D: Disk> GapScan<'_, D> {
         self.link = Some((following, marker.digest));
         self.is_proven = true;
         Ok(())
+    }
+
+    /// Returns a number above that of each batch in a segment. Without such a bound, much of the users' data would look
+    /// like frames, and use up the budget of the search for records.
+    fn batch_after(&self, segment: &Segment) -> BatchSeq {
+        let of_later_segment = self.known_batches.range(segment.number + 1..).next();
+        of_later_segment.map_or(BatchSeq(u64::MAX), |(_, seq)| *seq)
     }
 
     /// Returns the link for the next batch, if the scan has reached the last batch that was ever synced.
@@ -477,6 +490,14 @@ fn last_synced_batch(segment: &Segment, following: Option<&Segment>) -> Option<B
     let after_header = after_header.filter(|first| first.0 > 1);
     let before_successor = after_seal.max(after_header).map(|next| BatchSeq(next.0.saturating_sub(1)));
     marked.max(before_successor)
+}
+
+/// Returns the number of a batch that is in a segment or would be its first, from the header or a sync marker.
+fn known_batch(segment: &Segment) -> Option<BatchSeq> {
+    // A header that names the very first batch may have replaced a lost one.
+    let first = segment.header.map(|header| header.first).filter(|first| first.0 > 1);
+    let marked = segment.trailer.markers.iter().map(|marker| marker.seq).max();
+    first.or(marked)
 }
 
 /// Creates an empty file for each segment that is missing, so that compaction finds one file for each number.

@@ -157,33 +157,44 @@ impl DamagedBatch<'_> {
     }
 
     /// Tries every offset for a frame. Any bytes that lie outside of the intact records may have been records.
+    ///
+    /// The frames to which the lengths lead are tried even if the budget is spent. Their payloads do not overlap, so
+    /// the time stays linear.
     fn search(&self, replay: &mut dyn Replay) {
         let mut hashing_budget = FUTILE_HASHING_FACTOR * self.bytes.len();
         let mut at = BATCH;
         // The end of the last intact record.
         let mut explained_until = 0;
+        let mut expected_at = BATCH + claimed_header(&self.bytes).metadata_len as usize;
         while let Some(raw) = self.bytes.get(at..).and_then(<[u8]>::first_chunk::<FRAME>) {
             let frame = Frame::decode(raw);
             let span = RecordSpan { kind: frame.kind, start: at + FRAME, len: frame.len };
             let len = frame.len as usize;
-            let is_plausible = self.range.batches.contains(&frame.seq)
-                && len <= self.bytes.len() - span.start
-                && len <= hashing_budget;
+            let fits = len <= self.bytes.len() - span.start;
+            let is_expected = fits && at == expected_at;
+            if is_expected {
+                expected_at = span.start + len;
+            }
+            let cost = if is_expected { 0 } else { len };
+            let is_plausible = fits && self.range.batches.contains(&frame.seq) && cost <= hashing_budget;
             if !is_plausible {
                 at += 1;
                 continue;
             }
             let Some(record) = self.record_of(&span) else {
-                hashing_budget -= len;
+                hashing_budget -= cost;
                 at += 1;
                 continue;
             };
+            let is_first_record = explained_until == 0;
             if at != explained_until {
                 replay.gap(self.gap(explained_until, Loss::Unknown));
             }
             replay.unproven_record(record);
             at = span.start + len;
             explained_until = at;
+            // A damaged header can claim a first frame anywhere, but an intact record shows where the next one is.
+            expected_at = if is_first_record { at } else { expected_at.max(at) };
         }
         // Zeros may be padding, but also a lost write.
         replay.gap(self.gap(explained_until, Loss::Unknown));
@@ -208,12 +219,17 @@ impl DamagedBatch<'_> {
 
 /// Finds the records of a batch that fills `blocks`, and returns the digest of its header, metadata and frames.
 fn frames_of(blocks: &[u8], spans: &mut Vec<RecordSpan>) -> Option<format::Digest> {
-    let head: &[u8; BATCH] = blocks.first_chunk().expect("a block holds a batch header");
-    let claimed = BatchHeader::read_unchecked(head);
+    let claimed = claimed_header(blocks);
     let fills_blocks = format::padded(u64::from(claimed.len)) == blocks.len() as u64;
     if !fills_blocks {
         return None;
     }
     let unpadded = blocks.get(..claimed.len as usize)?;
     format::follow_frames(&claimed, unpadded, spans)
+}
+
+/// Returns what the first bytes of `blocks` say as a batch header, whether or not they are damaged.
+fn claimed_header(blocks: &[u8]) -> BatchHeader {
+    let head: &[u8; BATCH] = blocks.first_chunk().expect("a block holds a batch header");
+    BatchHeader::read_unchecked(head)
 }

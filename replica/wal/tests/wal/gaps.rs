@@ -233,6 +233,30 @@ fn missing_or_short_full_segment_costs_only_its_own_records() {
 }
 
 #[test]
+fn numbers_in_a_value_hide_no_record_of_a_truncated_segment_without_a_successor() {
+    // The first damage leaves the length of the value's record, and the second one does not.
+    let in_value = DATA_AT + BLOCK + SECTOR..DATA_AT + BLOCK + SECTOR + 1;
+    let first_sector = DATA_AT + BLOCK..DATA_AT + BLOCK + SECTOR;
+    for (damaged, batch_number) in [(in_value, 2_u64), (first_sector, 1_000_000)] {
+        // Each pair has the layout of a frame's batch number and length.
+        let numbers = [&batch_number.to_le_bytes()[..], &2_000_u32.to_le_bytes()].concat().repeat(160);
+        let last_intact = vec![2; 3_000];
+        let mut batches: Vec<Batch> = (1..=8).map(batch).collect();
+        batches[1].records = vec![(1, numbers), (2, last_intact.clone()), (3, vec![3; 5_000])];
+
+        let mut image = log_of(&batches).killed();
+        image.remove(SECOND);
+        let disk = changed(&image, FIRST, |file| {
+            file[damaged].fill(0xaa);
+            file.truncate(DATA_AT + 3 * BLOCK);
+        });
+        let opened = open_damaged(&disk, &batches).unwrap();
+        assert!(opened.records.contains(&(2, 2, last_intact)), "with the number {batch_number}");
+        check_stays_usable(&disk, opened, &batches);
+    }
+}
+
+#[test]
 fn damaged_segment_header_is_rewritten() {
     let (batches, image) = small_log();
     for name in [FIRST, SECOND] {
