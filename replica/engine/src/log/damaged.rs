@@ -489,7 +489,10 @@ impl<D: Disk> DamagedLog<D> {
         let lasting_gaps = gaps.values().filter(|gap| !is_in_header(gap));
         log.damaged_segments = lasting_gaps.map(|gap| (gap.segment, describe(gap))).collect();
         if !is_complete {
-            blocks.retain(|id| id.is_detached_from(recovered.chain()));
+            // The blocks of the chain stay too. A peer's stale chain may outrank and replace them before the repair
+            // shows that the goal descends from them, and this log may have their last copies.
+            let base = recovered.chain().base();
+            blocks.retain(|id| id.height > base.height);
             blocks.set_goal(linked.goal);
             log.detached = blocks;
         }

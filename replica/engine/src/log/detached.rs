@@ -50,7 +50,7 @@ pub enum RepairStep {
     Restore,
 }
 
-/// Blocks that are not on the chain.
+/// Blocks that are not on the chain, or may leave it before the repair ends.
 #[derive(Debug, Default)]
 pub(super) struct Detached {
     blocks: BTreeMap<Digest, Stored>,

@@ -3,6 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
+use lockstep_consensus::RoleName;
 use lockstep_engine::log::copies::{BlockCopy, BlockId};
 use lockstep_engine::salvage::{Caveat, Salvage};
 use lockstep_engine::snapshot_files::manifest::{chunk_digest, is_manifest};
@@ -150,6 +151,43 @@ fn logs_with_different_lost_blocks_fetch_only_those() {
     restart(&mut group, &[1, 2, 3], |_| {});
     assert_whole(&mut group, &[1, 2, 3]);
     assert!((1..=3).all(|replica| group.reported(replica).is_empty()));
+}
+
+#[test]
+fn last_copy_of_a_block_outlives_its_replacement_by_a_stale_chain() {
+    let mut group = start(3, options());
+    write_keys(&mut group, 2..KEYS);
+    let first = group.leader().unwrap();
+    let others: Vec<u32> = (1..=3).filter(|replica| *replica != first).collect();
+
+    // The first leader appends two blocks alone. Its successor appends its no-op alone, at the height of the first.
+    group.partitions.extend(others.iter().map(|other| (slot(first), slot(*other))));
+    for number in 0..2 {
+        let body = KvRequest::Put { key: key(number).into(), value: "value".into() }.encode();
+        group.send(first, Operation::Command(Command::Plain { body }.encode()));
+        group.run_for_ms(10);
+    }
+    let leads = |group: &Group, replica: u32| group.status(replica).role == RoleName::Leader;
+    group.until("another replica leads", |group| others.iter().any(|other| leads(group, *other)));
+    let (stale, holder) = if leads(&group, others[0]) { (others[0], others[1]) } else { (others[1], others[0]) };
+    group.partitions.insert((slot(stale), slot(holder)));
+    group.run_for_ms(10);
+    let stale_head = group.status(stale).head;
+    assert_eq!(group.status(holder).head.next(), stale_head);
+
+    // The first leader returns, and commits its blocks.
+    group.down(stale);
+    group.partitions.clear();
+    group.until("the blocks are committed", |group| group.status(holder).applied > stale_head.next());
+    [first, holder].into_iter().for_each(|replica| group.down(replica));
+    damage_block(&group, first, 0);
+    damage_block(&group, holder, 1);
+
+    // The holder's chain now ends with the last copy of the first block, which the stale no-op outranks.
+    [stale, holder].into_iter().for_each(|replica| group.up(replica));
+    group.run_for_ms(2_000);
+    group.up(first);
+    assert_whole(&mut group, &[1, 2, 3]);
 }
 
 #[test]
