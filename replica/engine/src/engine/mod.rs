@@ -11,6 +11,7 @@
 //! | `markers` | The snapshots that a Byzantine leader asks for |
 //! | `network` | Timeouts and windows that follow the links |
 //! | `health` | Keeping a degraded replica from leading |
+//! | `disk_probe` | Finding out whether a leader's execution waits for a hung disk |
 //! | `resources` | Measurements of the memory and the disk |
 //! | `execute` | Applying blocks and answering reads |
 //! | `blocks` | Serving and compacting blocks |
@@ -22,6 +23,7 @@
 
 mod backup;
 mod blocks;
+mod disk_probe;
 mod events;
 mod execute;
 mod health;
@@ -110,6 +112,7 @@ pub struct Engine<D: Disk> {
     is_leader_unreachable: bool,
     /// Whether the host's last test write has failed or hangs.
     has_failed_disk_test: bool,
+    disk_wait: Option<disk_probe::DiskWait>,
     /// Whether a peer has reported this replica's removal, which its own log may never show.
     is_dismissed: bool,
 
@@ -150,6 +153,7 @@ impl<D: Disk> Engine<D> {
             (Model::Crash(crash), mut cx) => crash.poll(now, &mut cx),
             (Model::Byzantine(byzantine), mut cx) => byzantine.poll(now, &mut cx),
         }
+        self.probe_disk(now);
 
         // 3. Digests from peers are evaluated before anything is applied, because applying a block sends replies.
         //    A state that has lost a file is given up before that.

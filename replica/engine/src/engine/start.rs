@@ -253,6 +253,7 @@ impl<D: Disk> Engine<D> {
             health: Health::new(),
             is_leader_unreachable: false,
             has_failed_disk_test: false,
+            disk_wait: None,
             is_dismissed: false,
             limits: options.batch_limits,
             election_timeout,

@@ -26,12 +26,16 @@ fn filled(replicas: u32) -> Group {
 }
 
 fn filled_within(replicas: u32, memory_bytes: Option<u64>) -> Group {
+    let mut group = Group::start_with(replicas, little_memory(memory_bytes));
+    fill(&mut group);
+    group
+}
+
+fn little_memory(memory_bytes: Option<u64>) -> EngineOptions {
     let sizes = VolumeSizes { page: 512, part: 1024, pack: 4096, cache: 0, gap: 1 };
     let spill = SpillOptions { resident_bytes: 2000, mirror_bytes: u64::MAX, recent_bytes: 1000, sizes, memory_bytes };
     let chunks = ChunkSizes { cut: 1024, max: 4096 };
-    let mut group = Group::start_with(replicas, EngineOptions { spill, chunks, ..EngineOptions::default() });
-    fill(&mut group);
-    group
+    EngineOptions { spill, chunks, ..EngineOptions::default() }
 }
 
 fn fill(group: &mut Group) {
@@ -572,4 +576,62 @@ fn damaged_index_is_reported_and_written_again() {
     group.up(follower);
     group.until("it is intact", |group| fs::read(group.folder(follower).join(&file)).unwrap() == intact);
     assert_eq!(group.reported(follower), [file]);
+}
+
+/// Starts three voters that run their blocks in tasks. The leader's execution then waits for a job or a task, with too
+/// many blocks pending to propose another, and with all of its log synced. Returns the leader too.
+fn with_waiting_leader(pause: fn(&mut Group, u32, bool), measures_links: bool) -> (Group, u32) {
+    let mut group = Group::stopped(3, little_memory(None));
+    for number in 1..=3 {
+        group.up_with_background(number);
+    }
+    group.until("there is a leader", |group| group.leader().is_some());
+    fill(&mut group);
+    if measures_links {
+        group.shape(1..=3, 0, 1_000);
+        group.run_for_ms(1_000);
+    }
+
+    let leader = group.leader().expect("there is a leader");
+    pause(&mut group, leader, true);
+    for number in 0..10 {
+        group.send(leader, large_write(number));
+        group.run_for_ms(10);
+    }
+    let status = group.status(leader);
+    assert_eq!((status.committed, status.committed.above(status.applied)), (status.head, 2));
+    (group, leader)
+}
+
+fn large_write(number: usize) -> Operation {
+    let body = KvRequest::Put { key: format!("key {number}").into(), value: vec![7; 2000].into() }.encode();
+    Operation::Command(Command::Plain { body }.encode())
+}
+
+#[test]
+fn leader_hands_over_if_only_its_execution_waits_for_the_hung_disk() {
+    for pause in [Group::pause_jobs, Group::pause_task] {
+        // Voters of an earlier release do not measure their links, and send no reports of their health.
+        for measures_links in [false, true] {
+            let (mut group, leader) = with_waiting_leader(pause, measures_links);
+            group.hosts.get_mut(&slot(leader)).unwrap().stalled = true;
+            let follower = group.follower();
+            group.run_for_ms(5_000);
+            let successor = group.status(follower).leader;
+            assert!(successor.is_some_and(|successor| successor != slot(leader)), "measures links: {measures_links}");
+        }
+    }
+}
+
+#[test]
+fn long_job_on_a_working_disk_keeps_the_leader_and_adds_few_blocks() {
+    let (mut group, leader) = with_waiting_leader(Group::pause_jobs, false);
+    let before = group.status(leader);
+    group.run_for_ms(60_000);
+    let after = group.status(leader);
+    assert_eq!(after.view, before.view);
+    assert!(after.head.above(before.head) <= 7, "the log has grown from {} to {}", before.head, after.head);
+
+    group.pause_jobs(leader, false);
+    group.until_equal();
 }

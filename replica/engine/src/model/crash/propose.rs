@@ -91,8 +91,20 @@ impl Crash {
     /// Proposes a block that asks for a snapshot, and leaves the queued commands waiting. A halted leader could not
     /// answer those.
     pub fn propose_only_snapshot(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
+        self.propose_own(now, &[Command::Snapshot.encode()], cx);
+    }
+
+    /// Proposes a block without commands, and leaves the queued ones waiting.
+    pub fn propose_empty(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
+        // The block has no tick, because no client could renew a timer meanwhile. It can still run a timer that is due,
+        // and the next tick must not count earlier time against the timers which that one sets.
+        self.ticker.take_elapsed(now);
+        self.propose_own(now, &[], cx);
+    }
+
+    fn propose_own(&mut self, now: Moment, commands: &[Bytes], cx: &mut Context<'_, impl Disk>) {
         if self.consensus.can_propose() {
-            let body = encode_body(&[Command::Snapshot.encode()]);
+            let body = encode_body(commands);
             let ClockReading { time: wall, is_confirmed, .. } = cx.clock.read(now);
             self.step(now, Input::Propose { body, wall, is_confirmed }, cx);
         }
