@@ -202,6 +202,8 @@ pub(crate) struct Snapshots {
     server: Server,
     fetcher: Fetcher,
     base_fetch: BaseFetch,
+    /// The height up to which the peers' snapshots may be as old as this replica's damage, while it needs a new base.
+    doubted_up_to: Option<Height>,
     chunks: ChunkSearch,
     repairer: Repairer,
     sweeper: Sweeper,

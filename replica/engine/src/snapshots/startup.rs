@@ -56,6 +56,7 @@ impl Snapshots {
             server: Default::default(),
             fetcher: Default::default(),
             base_fetch: Default::default(),
+            doubted_up_to: None,
             repairer: Default::default(),
             chunks: Default::default(),
             sweeper: Default::default(),

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use lockstep_consensus::RoleName;
 use lockstep_engine::log::copies::{BlockCopy, BlockId};
 use lockstep_engine::salvage::{Caveat, Salvage};
-use lockstep_engine::snapshot_files::manifest::{chunk_digest, is_manifest};
-use lockstep_engine::{EngineOptions, Operation};
+use lockstep_engine::snapshot_files::manifest::{Manifest, chunk_digest, is_base_manifest, is_manifest};
+use lockstep_engine::{EngineOptions, Event, Operation, Resources};
 use lockstep_machine::ChunkSizes;
 use lockstep_types::kv::{KvReply, KvRequest};
 use lockstep_types::{Change, Command, Digest, NotReadyCode};
 use lockstep_wal::{FileDisk, is_segment};
 
 use crate::group::byzantine::ADMIN;
+use crate::group::volume::Condition;
 use crate::group::{Group, slot};
 
 const KEYS: u32 = 12;
@@ -320,6 +321,28 @@ fn replicas_without_a_state_exchange_their_intact_chunks() {
             assert_eq!(group.status(*replica).snapshots.counters.installed, 0, "only the chunk is fetched");
         }
     }
+}
+
+#[test]
+fn replica_on_a_tight_disk_gives_up_its_chunks_only_for_a_snapshot_from_after_its_damage() {
+    let mut group = compacted(options());
+    let newest_before = group.manifests(2).last().unwrap().block.height;
+    [2, 3].into_iter().for_each(|replica| group.up(replica));
+    // The peers announce their snapshots, and do not know that replica 1 has the last copy of a chunk.
+    [2, 3].into_iter().for_each(|replica| damage_chunk(&group, replica, 4));
+    damage_chunk(&group, 1, 0);
+    group.set_disk(1, Condition::LowSpace);
+    group.up(1);
+    let tight = Resources { disk_free_bytes: 0, active_segment: u64::MAX, ..Resources::default() };
+    group.deliver(1, Event::Measured(tight));
+
+    group.until("the log has a new base", |group| !group.files(1, is_base_manifest).is_empty());
+    let base = fs::read(group.folder(1).join(&group.files(1, is_base_manifest)[0])).unwrap();
+    assert!(Manifest::from_file(base).unwrap().block.height > newest_before);
+
+    group.set_disk(1, Condition::Healthy);
+    group.deliver(1, Event::Measured(Resources { disk_free_bytes: u64::MAX, ..tight }));
+    assert_whole(&mut group, &[1, 2, 3]);
 }
 
 #[test]
