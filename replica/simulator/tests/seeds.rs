@@ -156,6 +156,16 @@ fn regression_seeds_pass() {
     replay_with_tables(2_281_967);
     // All replicas replay most of the log onto a slow disk.
     replay_with_tables(2_286_691);
+    // The disk of a replaying leader hangs, and its peers send no reports of their health.
+    replay_with_tables(2_338_205);
+    // One clock runs nearly twice as fast as another, and the round trip takes a second.
+    replay_with_tables(2_341_020);
+    // The last copy of a block is in a truncated batch, whose values have many numbers that look like frames.
+    replay_with_tables(2_347_534);
+    // A recovering replica replaces the last copy of a committed block with a peer's stale block.
+    replay_with_tables(2_359_402);
+    // Replicas without a state have tight disks, and a peer announces a snapshot whose damage it has not noticed.
+    replay_with_tables(2_367_201);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Liveness checks. After the fault phase, every client must be served and all replicas must converge.
 
+use lockstep_engine::{Bottleneck, Status};
+
 use super::*;
 
 /// The minimum numbers of blocks and snapshots in a [`Scenario::Life`] run.
@@ -225,7 +227,7 @@ impl World {
                 && status.committed == height
                 && status.head == height
                 && self.checkers.agrees(replica, height, status.digest)
-                && (status.not_ready.is_none() || !self.is_voter(replica))
+                && (status.not_ready.is_none() || !self.is_voter(replica) || self.has_racing_clock(replica, &status))
         });
         let waiting = self.clients.iter().any(|client| !client.open.is_empty() || client.session.resolving() > 0);
         let intact = members.iter().all(|replica| self.is_intact(*replica));
@@ -245,6 +247,16 @@ impl World {
         }
         require!(height > Height::ZERO, "progress", "nothing was committed");
         Ok(())
+    }
+
+    /// Returns whether a replica finds its long round trip twice as long as a peer's, because of their clocks.
+    ///
+    /// The clocks keep their rates after the fault phase. One that gains half as much again as another is a fault of its
+    /// own, for which the replica may stay out of service.
+    fn has_racing_clock(&self, replica: usize, status: &Status) -> bool {
+        let is_far = status.degradation.is_some_and(|found| found.bottleneck == Bottleneck::Link && found.is_severe);
+        let rate = self.hosts[replica].rate;
+        is_far && self.plan.round_trip > 0 && self.hosts.iter().any(|peer| 2 * rate > 3 * peer.rate)
     }
 
     /// Returns whether the deadline for convergence is too close to wait for the backoff of a failing timer.
