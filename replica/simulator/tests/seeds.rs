@@ -166,6 +166,8 @@ fn regression_seeds_pass() {
     replay_with_tables(2_359_402);
     // Replicas without a state have tight disks, and a peer announces a snapshot whose damage it has not noticed.
     replay_with_tables(2_367_201);
+    // A halted leader wants to propose a snapshot while a membership change is in flight.
+    replay_with_tables(2_380_812);
 }
 
 #[test]

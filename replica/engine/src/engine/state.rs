@@ -136,6 +136,10 @@ impl<D: Disk> Engine<D> {
         if !may_propose {
             return;
         }
+        // A halted leader does not queue the command, so it must not start the pause while consensus takes no block.
+        if is_halted && matches!(&self.model, Model::Crash(crash) if !crash.consensus.can_propose()) {
+            return;
+        }
         let is_admitted = self.has_log_outgrown_snapshot() || self.snapshots.admit_proposal(now, is_halted);
         if !is_admitted {
             return;

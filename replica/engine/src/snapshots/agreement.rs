@@ -105,15 +105,25 @@ impl Announcements {
 pub(super) struct ProposalLimiter {
     last: Option<Moment>,
     pause: u64,
+    was_halted: bool,
 }
 
 impl Default for ProposalLimiter {
     fn default() -> Self {
-        ProposalLimiter { last: None, pause: PROPOSAL_PAUSE }
+        ProposalLimiter { last: None, pause: PROPOSAL_PAUSE, was_halted: false }
     }
 }
 
 impl ProposalLimiter {
+    /// Ends the pause when the leader halts. The last proposal may have led to the very snapshot that is disputed, and
+    /// clients wait for the next one.
+    pub fn observe_halt(&mut self, is_halted: bool) {
+        if is_halted && !self.was_halted {
+            self.last = None;
+        }
+        self.was_halted = is_halted;
+    }
+
     /// Returns whether a proposal is allowed now, and if so starts the next pause.
     ///
     /// The pause doubles with each proposal while the leader `backs_off`. Otherwise it returns to its initial length,

@@ -175,6 +175,7 @@ impl Snapshots {
     /// another one to help. A halted leader does not: it cannot answer clients until a quorum agrees on a snapshot, so
     /// a longer pause would extend the outage by minutes after its cause, such as a full disk, is resolved.
     pub fn admit_proposal(&mut self, now: Moment, is_halted: bool) -> bool {
+        self.proposals.observe_halt(is_halted);
         let backs_off = self.catalog.awaits_agreement() && !is_halted;
         !self.writer.is_busy() && self.proposals.admit(now, backs_off)
     }

@@ -150,6 +150,20 @@ fn dispute_ends_soon_after_a_full_disk_has_space_again() {
 }
 
 #[test]
+fn dispute_about_a_snapshot_that_a_peer_has_wanted_does_not_wait_for_the_pause_after_it() {
+    let (mut group, running, _) = bare_quorum(3, small_segments());
+    let correct = flip_bit(&mut group, running[1], KEY);
+    let message = PeerMessage::Snapshots { kept: Vec::new(), wants_reply: false, wants_snapshot: true };
+    group.deliver(running[0], Event::Peer { from: slot(running[1]), epoch: Epoch::FIRST, message });
+    until_halted(&mut group, &running);
+
+    group.run_for_ms(4_000);
+    for replica in &running {
+        assert_eq!(served(&group, *replica, KEY).as_ref(), Some(&correct), "r{replica}");
+    }
+}
+
+#[test]
 fn neither_side_counts_as_healthy_in_a_removal() {
     for wrong in [0, 1] {
         let (mut group, running, stopped) = bare_quorum(3, small_segments());
