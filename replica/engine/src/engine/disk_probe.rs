@@ -22,25 +22,30 @@ pub(super) struct DiskWait {
     applied: Height,
     since: Moment,
     probe_at: Moment,
+    last_probe: Height,
 }
 
 impl<D: Disk> Engine<D> {
     /// Proposes a probe if one is due. It needs no timer, because the leader's heartbeats cause polls.
     #[inline]
     pub(super) fn probe_disk(&mut self, now: Moment) {
-        if !self.may_await_disk() || !self.model.is_leader() {
-            self.disk_wait = None;
+        let applied = self.execution.applied();
+        let is_waiting = self.may_await_disk() && self.model.is_leader();
+        // A wait lasts until its probes are applied. Slow blocks would otherwise add probes faster than those are run.
+        self.disk_wait.take_if(|wait| applied >= wait.last_probe && (applied != wait.applied || !is_waiting));
+        if !is_waiting {
             return;
         }
-        let applied = self.execution.applied();
-        self.disk_wait.take_if(|wait| wait.applied != applied);
-        let wait = self.disk_wait.get_or_insert(DiskWait { applied, since: now, probe_at: now.plus(FIRST_PROBE) });
+
+        let new_wait = DiskWait { applied, since: now, probe_at: now.plus(FIRST_PROBE), last_probe: Height::ZERO };
+        let wait = self.disk_wait.get_or_insert(new_wait);
         if now < wait.probe_at {
             return;
         }
 
         // The wait doubles, so that a long migration does not leave all replicas with a long backlog of probes.
         wait.probe_at = now.plus(now.since(wait.since));
+        wait.last_probe = self.model.chain().head().height.next();
         if let (Model::Crash(crash), mut cx) = self.split() {
             crash.propose_empty(now, &mut cx);
         }

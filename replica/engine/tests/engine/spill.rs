@@ -624,6 +624,20 @@ fn leader_hands_over_if_only_its_execution_waits_for_the_hung_disk() {
 }
 
 #[test]
+fn probes_do_not_outrun_slow_tasks() {
+    let (mut group, leader) = with_waiting_leader(Group::pause_task, false);
+    let before = group.status(leader).head;
+    for _ in 0..10 {
+        group.run_for_ms(1_500);
+        if group.running(leader).task.is_some() {
+            group.finish_task(leader);
+        }
+    }
+    let status = group.status(leader);
+    assert_eq!(status.applied, status.head, "the log has grown from {before}");
+}
+
+#[test]
 fn long_job_on_a_working_disk_keeps_the_leader_and_adds_few_blocks() {
     let (mut group, leader) = with_waiting_leader(Group::pause_jobs, false);
     let before = group.status(leader);
