@@ -115,8 +115,8 @@ impl Default for ProposalLimiter {
 }
 
 impl ProposalLimiter {
-    /// Ends the pause when the leader halts. The last proposal may have led to the very snapshot that is disputed, and
-    /// clients wait for the next one.
+    /// Lets a halted leader skip a pause from before its halt. That proposal may have led to the very snapshot that is
+    /// disputed, and clients wait for the next one.
     pub fn observe_halt(&mut self, is_halted: bool) {
         if is_halted && !self.was_halted {
             self.last = None;

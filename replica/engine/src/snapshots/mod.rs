@@ -202,7 +202,7 @@ pub(crate) struct Snapshots {
     server: Server,
     fetcher: Fetcher,
     base_fetch: BaseFetch,
-    /// The height up to which the peers' snapshots may be as old as this replica's damage, while it needs a new base.
+    /// The height up to which the peers' snapshots may be as old as this replica's damage, while its disk is tight.
     doubted_up_to: Option<Height>,
     chunks: ChunkSearch,
     repairer: Repairer,

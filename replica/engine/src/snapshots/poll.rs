@@ -53,8 +53,8 @@ impl Snapshots {
         self.announcements.schedule(now.plus(self.options.announce_interval));
         let local = self.announceable();
         let has_no_source = health.needs_snapshot && !self.is_fetching() && self.fetchable(consensus).is_none();
-        let awaits_new_base = self.doubted_up_to.is_some_and(|doubted| doubted >= consensus.log_base());
-        let wants_new = wants_new || has_no_source || awaits_new_base;
+        let doubts_peers = self.doubted_up_to.is_some() && !self.has_peers_with_a_state(consensus);
+        let wants_new = wants_new || has_no_source || doubts_peers;
 
         let members = consensus.config().members().map(|(slot, _)| slot);
         let mut receivers: BTreeSet<Slot> = members.filter(|slot| *slot != consensus.me()).collect();
@@ -159,43 +159,54 @@ impl Snapshots {
         if executor.is_some() {
             self.start_repair(now, executor, health, consensus.log_base(), out);
         }
-        if !health.stuck {
-            self.doubted_up_to = None;
-        }
+        self.update_doubt(health, consensus);
         if self.base_fetch.poll_idle(now)
             && health.stuck
             && self.is_log_too_long(log)
-            && let Some(above) = self.new_base_above(health, consensus)
+            && self.may_give_up_pieces(health, consensus)
         {
-            self.fetch_base(now, above, consensus, out);
+            self.fetch_base(now, consensus, out);
         }
     }
 
-    /// Returns the height above which a peer's word for a snapshot lets the local snapshots and blocks go, if any.
+    /// Returns whether the local snapshots and blocks may go on the peers' word that they have a newer snapshot.
     ///
     /// Whatever has damaged this replica may have hit the peers too, which announce a snapshot until they notice. The
     /// local pieces may then be the last intact ones, so they stay until a whole snapshot has arrived. A tight disk
     /// has no room for that. It waits for a snapshot from after the damage, which only peers with a state can take.
-    fn new_base_above(&mut self, health: StateHealth, consensus: &impl ConsensusView) -> Option<Height> {
-        let log_base = consensus.log_base();
+    fn may_give_up_pieces(&self, health: StateHealth, consensus: &impl ConsensusView) -> bool {
+        !self.needs_pieces(health, consensus.log_base()) || self.has_peers_with_a_state(consensus)
+    }
+
+    fn needs_pieces(&self, health: StateHealth, log_base: Height) -> bool {
         let may_have_damage =
             self.is_verifying() || self.catalog.has_damaged_chunk() || self.catalog.has_lost_manifest();
         // The last chunk of a local snapshot has been repaired, and the state is about to be loaded from it.
         let awaits_load = health.has_no_state && self.catalog.offer(log_base).is_some();
-        if !may_have_damage && !awaits_load {
-            self.doubted_up_to = None;
-            return Some(log_base);
-        }
-        if !self.catalog.is_disk_tight() {
-            return None;
-        }
+        may_have_damage || awaits_load
+    }
 
-        if self.doubted_up_to.is_none() {
-            // The log of a replica that lags can end below the peers' old snapshots.
-            let (announced, _) = self.newest_on_peers(consensus, |_| true)?;
-            self.doubted_up_to = Some(announced.block.height.max(consensus.chain().head().height));
+    /// Notes how high the peers' snapshots from before the damage may be, while a tight disk has to keep its pieces.
+    #[inline]
+    fn update_doubt(&mut self, health: StateHealth, consensus: &impl ConsensusView) {
+        if !health.stuck || !self.catalog.is_disk_tight() || !self.needs_pieces(health, consensus.log_base()) {
+            self.doubted_up_to = None;
+            return;
         }
-        self.doubted_up_to.map(|doubted| doubted.max(log_base))
+        if self.doubted_up_to.is_none() {
+            // The log of a replica that lags can end below those snapshots. A Byzantine peer could name any height.
+            let is_crash_model = self.spec.genesis.fault_model == FaultModel::Crash;
+            let is_credible = |snapshot: &SnapshotRef| is_crash_model || self.is_trusted(*snapshot, consensus);
+            let newest = self.announcements.known().rfind(is_credible);
+            let head = consensus.chain().head();
+            self.doubted_up_to = newest.map(|snapshot| snapshot.block.height.max(head.height));
+        }
+    }
+
+    /// Returns whether the peers have agreed on a snapshot since this replica has begun to doubt their old ones.
+    fn has_peers_with_a_state(&self, consensus: &impl ConsensusView) -> bool {
+        let Some(doubted) = self.doubted_up_to else { return false };
+        self.newest_on_peers(consensus, |snapshot| snapshot.block.height > doubted).is_some()
     }
 
     /// Starts the next step of the snapshot that is being written, unless it must wait.
@@ -291,10 +302,10 @@ impl Snapshots {
         }
     }
 
-    /// Requests the manifest of the newest agreed snapshot `above` a height, up to which the log could be compacted.
-    fn fetch_base(&mut self, now: Moment, above: Height, consensus: &impl ConsensusView, out: &mut OutputBuffer) {
+    /// Requests the manifest of the newest agreed snapshot up to which the log could be compacted.
+    fn fetch_base(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut OutputBuffer) {
         let highest = consensus.durable_height().min(consensus.committed().height);
-        let heights = above.next()..=highest;
+        let heights = consensus.log_base().next()..=highest;
         let suitable =
             |snapshot: SnapshotRef| heights.contains(&snapshot.block.height) && consensus.chain().holds(snapshot.block);
         if let Some((snapshot, holders)) = self.newest_on_peers(consensus, suitable) {

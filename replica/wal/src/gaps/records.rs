@@ -158,7 +158,7 @@ impl DamagedBatch<'_> {
 
     /// Tries every offset for a frame. Any bytes that lie outside of the intact records may have been records.
     ///
-    /// The frames to which the lengths lead are tried even if the budget is spent. Their payloads do not overlap, so
+    /// The frames to which the lengths lead are tried even if the budget is spent. They hash each byte at most twice, so
     /// the time stays linear.
     fn search(&self, replay: &mut dyn Replay) {
         let mut hashing_budget = FUTILE_HASHING_FACTOR * self.bytes.len();
